@@ -55,9 +55,10 @@ pub(crate) fn cases() -> Vec<Case> {
     };
     let copy = Measurement {
         name: "replace-copy",
-        about: "a new member receives 2 GB of rows (200 MB with --quick): time for each byte, and peak memory",
+        about: "a new member receives 2 GB of rows (600 MB with --quick): time for each byte, and peak memory",
         rows: COPY,
-        read: |harness, quick| copy(harness, if quick { 200 } else { 2_000 }),
+        // A group of up to 256 MB still has its whole log, and would send that instead.
+        read: |harness, quick| copy(harness, if quick { 600 } else { 2_000 }),
     };
     vec![Case::Measurement(voter), Case::Measurement(copy)]
 }

@@ -30,6 +30,9 @@ const EXTENT: u64 = PAGE / SUM_BYTES as u64;
 const HEADER_PAGES: u64 = 2;
 /// The most pages that wait for a flush. The log's flushes queue behind them on the same disk.
 const UNFLUSHED_PAGES_MAX: usize = 256;
+/// The most bytes that are collected before they are written. redb writes a commit's pages in a scattered
+/// order, and a disk flushes consecutive pages several times faster.
+const PENDING_BYTES_MAX: usize = 16 << 20;
 
 const MAGIC: &[u8; 8] = b"purlROW1";
 /// The space for redb's header, which has 320 bytes.
@@ -44,6 +47,8 @@ pub(crate) struct Pages {
     fault: OnceLock<Fault>,
     on_fault: OnceLock<Box<dyn Fn() + Send + Sync>>,
     header: Mutex<Header>,
+    /// Locked before `gate`, and while its pages are written.
+    pending: Mutex<Pending>,
     sums: Mutex<Sums>,
 }
 
@@ -55,14 +60,20 @@ struct Header {
 }
 
 #[derive(Default)]
+struct Pending {
+    /// The pages that are not in the file yet.
+    pages: BTreeMap<u64, Box<[u8]>>,
+    /// The number of pages in the file that were written since the last flush of any kind.
+    unflushed: usize,
+}
+
+#[derive(Default)]
 struct Sums {
     /// The checksums of the pages written since the last commit.
     dirty: BTreeMap<u64, u32>,
     /// One bit for each page that was read or written since the file was opened. Other pages may be
     /// unused and torn.
     touched: Vec<u64>,
-    /// The number of page writes since the last flush of any kind.
-    unflushed: usize,
 }
 
 impl Sums {
@@ -136,6 +147,7 @@ impl Pages {
             fault: OnceLock::new(),
             on_fault: OnceLock::new(),
             header: Mutex::new(header),
+            pending: Mutex::default(),
             sums: Mutex::default(),
         }
     }
@@ -181,6 +193,7 @@ impl Pages {
 
     fn set_len(&self, len: u64) -> Result<(), Fault> {
         let pages = len.div_ceil(PAGE);
+        self.pending.lock().pages.split_off(&pages);
         let _gate = self.gate.read();
         self.check()?;
         self.sums.lock().truncate(pages);
@@ -206,6 +219,9 @@ impl Pages {
         // A flush removes a checksum from `dirty` only after it has written it, so look there first.
         let dirty: BTreeMap<u64, u32> =
             self.sums.lock().dirty.range(pages.clone()).map(|(page, sum)| (*page, *sum)).collect();
+        if !dirty.is_empty() {
+            self.write_pending(&mut self.pending.lock())?;
+        }
         let mut stored = vec![0; into.len() / PAGE_BYTES * SUM_BYTES];
         self.file.read_exact_at(&mut stored, sum_offset(first)).map_err(Fault::of_read)?;
         self.file.read_exact_at(into, page_offset(first)).map_err(Fault::of_read)?;
@@ -222,7 +238,6 @@ impl Pages {
     }
 
     fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), Fault> {
-        let gate = self.gate.read();
         self.check()?;
         if let Some(range) = header_range(offset, bytes.len()) {
             let mut header = self.header.lock();
@@ -230,27 +245,48 @@ impl Pages {
             header.is_dirty = true;
             return Ok(());
         }
+        let mut pending = self.pending.lock();
         for (first, range) in runs(offset, bytes.len())? {
-            self.file.write_all_at(&bytes[range.clone()], page_offset(first))?;
             for (page, bytes) in (first..).zip(bytes[range].chunks(PAGE_BYTES)) {
                 let sum = checksum(page, bytes);
+                pending.pages.insert(page, bytes.into());
                 let mut sums = self.sums.lock();
                 sums.dirty.insert(page, sum);
                 sums.touch(page);
-                sums.unflushed += 1;
             }
         }
-        drop(gate);
-        if self.sums.lock().unflushed >= UNFLUSHED_PAGES_MAX { self.flush() } else { Ok(()) }
+        if pending.pages.len() * PAGE_BYTES >= PENDING_BYTES_MAX {
+            self.write_pending(&mut pending)?;
+        }
+        Ok(())
     }
 
-    fn flush(&self) -> Result<(), Fault> {
-        self.sums.lock().unflushed = 0;
-        Ok(self.file.sync_data()?)
+    /// Writes the pending pages in their order, with one write for consecutive pages.
+    fn write_pending(&self, pending: &mut Pending) -> Result<(), Fault> {
+        let mut pages = std::mem::take(&mut pending.pages).into_iter().peekable();
+        let mut run = Vec::new();
+        while let Some((page, bytes)) = pages.next() {
+            if pending.unflushed >= UNFLUSHED_PAGES_MAX {
+                pending.unflushed = 0;
+                self.file.sync_data()?;
+            }
+            run.extend_from_slice(&bytes);
+            pending.unflushed += 1;
+            let end = page_offset(page) + PAGE;
+            let continues = pages.peek().is_some_and(|(next, _)| page_offset(*next) == end);
+            if !continues || pending.unflushed >= UNFLUSHED_PAGES_MAX {
+                let _gate = self.gate.read();
+                self.check()?;
+                self.file.write_all_at(&run, end - run.len() as u64)?;
+                run.clear();
+            }
+        }
+        Ok(())
     }
 
     fn sync(&self) -> Result<(), Fault> {
-        let mut header = self.header.lock();
+        let (mut header, mut pending) = (self.header.lock(), self.pending.lock());
+        self.write_pending(&mut pending)?;
         {
             let _gate = self.gate.read();
             self.check()?;
@@ -261,7 +297,8 @@ impl Pages {
                 self.file.write_all_at(&page, header.sequence % 2 * PAGE)?;
             }
         }
-        self.flush()
+        pending.unflushed = 0;
+        Ok(self.file.sync_data()?)
     }
 
     /// Writes the dirty checksums, with one write for each extent.

@@ -81,6 +81,15 @@ fn assert_same(rng: &mut Rng, rows: &Rows, model: &Model) {
 }
 
 #[test]
+fn a_checkpoint_that_exceeds_the_pages_in_memory_is_written_whole() {
+    let disk = FaultyDisk::new(1);
+    let model = Model::from_iter((0..=255).map(|byte| (vec![byte], vec![byte; 70_000])));
+    let changes = model.iter().map(|(key, value)| (&key[..], Some(&value[..])));
+    create(&disk).file().write(changes, &Label::default()).unwrap();
+    assert!(contents(&Rows::from(open(&disk).unwrap())).unwrap() == model);
+}
+
+#[test]
 fn rows_behave_like_a_sorted_map_before_during_and_after_checkpoints() {
     for seed in 0..4 {
         let (mut rng, disk) = (Rng::from_seed(seed), FaultyDisk::new(seed));

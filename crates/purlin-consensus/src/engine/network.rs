@@ -33,12 +33,12 @@ use openraft::{
 };
 use parking_lot::Mutex;
 use purlin_cluster::{MemberCallError, MembersRpc, State};
-use purlin_core::{NodeName, backoff::Backoff};
+use purlin_core::{Deadline, NodeName, backoff::Backoff};
 use purlin_net::{
-    Capabilities, ChannelId, PartitionKey, PayloadBuf, Peer,
-    rpc::{CallOptions, Method, PendingCall},
+    Capabilities, ChannelId, PartitionKey, PayloadBuf, Peer, SendError,
+    rpc::{CallError, CallOptions, Method, PendingCall},
 };
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 
 use super::{
     codec::encode_meta,
@@ -71,6 +71,10 @@ const DOWN_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// Maximum size of a snapshot chunk. Other messages on the channel are sent between chunks.
 const CHUNK_BYTES: usize = 1 << 20;
+
+/// Chunks of rows grow from [`CHUNK_BYTES`] to this size, while their replies take less than this time.
+const ROWS_BYTES_MAX: usize = 8 << 20;
+const ROWS_ROUND_TRIP: Duration = Duration::from_millis(200);
 
 /// Timeout for sending one snapshot chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -271,7 +275,7 @@ where
 }
 
 fn decode_append_reply(
-    reply: Result<Vec<u8>, purlin_net::rpc::CallError>,
+    reply: Result<Vec<u8>, CallError>,
     prev: Option<LogId>,
     last: Option<LogId>,
 ) -> Result<AppendResult<Types>, RPCError<Types>> {
@@ -388,23 +392,57 @@ impl Link {
         self.rpc.peer(&self.to).map_err(|error| unreachable(&error))?;
         store.hold_export(meta).map_err(unavailable)?;
         // An empty first chunk asks where an interrupted transfer continues.
-        let (mut chunk, mut rows) = (RowsChunk::new(vote, meta, None, false, &[]), Vec::new());
-        loop {
-            let reply = self
-                .call(ROWS, CHUNK_TIMEOUT, |into| put_rows(into, self.address(), &chunk, &rows))
-                .map_err(|error| unreachable(&error))?
+        let mut oldest =
+            self.start_rows(RowsChunk::new(vote, meta, None, false, &[]), &[], None).await?;
+        let mut size = CHUNK_BYTES;
+        let send_after = async |after: Option<Vec<u8>>, size: usize| {
+            let exported = store.export_chunk(meta, after.clone(), size).await;
+            let (rows, end) = exported.map_err(unavailable)?;
+            self.start_rows(RowsChunk::new(vote, meta, after, end.is_none(), &rows), &rows, end)
                 .await
-                .map_err(|error| failed(&error.into()))?;
-            self.snapshot_bytes.fetch_add(rows.len() as u64, Ordering::Relaxed);
-            let after = match postcard::from_bytes(&reply) {
-                Ok(RowsReply::After(after)) => after,
-                Ok(RowsReply::Complete) => return Ok(None),
-                Ok(RowsReply::Higher(higher)) => return Ok(Some(higher.vote())),
-                Err(error) => return Err(decode_error(&error.into())),
+        };
+        loop {
+            // This chunk is read and sent while the member commits the one before.
+            let next = match oldest.end.clone() {
+                Some(end) => Some(send_after(Some(end), size).await?),
+                None => None,
             };
-            let is_last;
-            (rows, is_last) = store.export_chunk(meta, after.clone()).await.map_err(unavailable)?;
-            chunk = RowsChunk::new(vote, meta, after, is_last, &rows);
+            let reply = oldest.call.await.map_err(|error| failed(&error.into()))?;
+            self.snapshot_bytes.fetch_add(oldest.bytes as u64, Ordering::Relaxed);
+            size = next_rows_size(oldest.bytes, oldest.at.elapsed());
+            oldest = match (postcard::from_bytes(&reply), next) {
+                (Ok(RowsReply::After(after)), Some(next)) if after == oldest.end => next,
+                (Ok(RowsReply::After(after)), _) => send_after(after, size).await?,
+                (Ok(RowsReply::Complete), _) => return Ok(None),
+                (Ok(RowsReply::Higher(higher)), _) => return Ok(Some(higher.vote())),
+                (Err(error), _) => return Err(decode_error(&error.into())),
+            };
+        }
+    }
+
+    /// Sends a chunk of rows as soon as the connection has capacity.
+    async fn start_rows(
+        &self,
+        chunk: RowsChunk,
+        rows: &[u8],
+        end: Option<Vec<u8>>,
+    ) -> Result<SentRows, RPCError<Types>> {
+        let peer = self.peer(ROWS).map_err(|error| unreachable(&error))?;
+        // The chunk before it shares the link.
+        let (at, within) = (Instant::now(), 2 * CHUNK_TIMEOUT);
+        let deadline = Deadline::after(self.rpc.transport().clock().now(), within);
+        loop {
+            let write = |into: &mut PayloadBuf<'_>| put_rows(into, self.address(), &chunk, rows);
+            let bound = match self.call_peer(&peer, ROWS, within, write) {
+                Ok(call) => return Ok(SentRows { call, end, bytes: rows.len(), at }),
+                Err(MemberCallError::Call(CallError::NotSent(SendError::Full {
+                    bound, ..
+                }))) => bound,
+                Err(error) => return Err(unreachable(&error)),
+            };
+            let waited =
+                peer.wait_for_capacity(self.channel, PartitionKey(self.group), bound, deadline);
+            waited.await.map_err(|error| RPCError::from(Unreachable::new(&error)))?;
         }
     }
 
@@ -427,6 +465,22 @@ impl Link {
         self.snapshot_bytes.fetch_add(range.len() as u64, Ordering::Relaxed);
         postcard::from_bytes(&reply).map_err(|error| decode_error(&error.into()))
     }
+}
+
+/// A chunk of rows that awaits its reply.
+struct SentRows {
+    call: PendingCall,
+    /// Its last key, if more rows follow.
+    end: Option<Vec<u8>>,
+    bytes: usize,
+    at: Instant,
+}
+
+/// Returns the size of the next chunk of rows. Each chunk costs the member a commit, so large chunks are
+/// faster. They stay small on a slow link, and while many groups share the link.
+fn next_rows_size(sent: usize, round_trip: Duration) -> usize {
+    let size = if round_trip < ROWS_ROUND_TRIP { sent * 2 } else { sent / 2 };
+    size.clamp(CHUNK_BYTES, ROWS_BYTES_MAX)
 }
 
 impl NetSnapshot<Types> for Link {

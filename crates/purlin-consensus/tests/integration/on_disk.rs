@@ -256,6 +256,19 @@ async fn a_transfer_that_makes_its_member_overdue_is_installed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transfer_in_many_chunks_sends_each_row_once() {
+    const TOTAL: u64 = 24 * 500_000;
+    let world = World::of(2, 1).await;
+    for n in 0..24 {
+        world.at(0).append(&format!("key {n}"), 500_000).await;
+    }
+    world.at(0).purge().await;
+    world.add_learner(1).await;
+    assert_eq!(world.at(1).total("key").await, TOTAL);
+    assert!(world.at(0).status().snapshot_bytes_sent < TOTAL + 100_000);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_interrupted_transfer_of_rows_resumes_after_a_restart() {
     const TOTAL: u64 = 3_600_000;
     let mut world = World::of(2, 1).await;

@@ -26,8 +26,6 @@ use crate::engine::{
 
 /// How long an unused export is kept, for a receiver that resumes.
 const EXPORT_IDLE_MAX: Duration = Duration::from_secs(30);
-/// The size at which a chunk ends. Its last row may exceed it.
-const CHUNK_BYTES: usize = 1 << 20;
 /// The state in the label between the last chunk and the snapshot.
 const COMPLETE: &[u8] = &[1];
 
@@ -68,21 +66,24 @@ impl RowStore {
         Ok(checkpoint)
     }
 
-    /// Encodes the next rows after the key `after`. Also returns whether they are the last.
+    /// Encodes the rows after the key `after`, until they have `size` bytes. Also returns the last key,
+    /// unless the rows have ended.
     pub(in crate::engine) async fn export_chunk(
         &self,
         meta: &[u8],
         after: Option<Vec<u8>>,
-    ) -> io::Result<(Vec<u8>, bool)> {
+        size: usize,
+    ) -> io::Result<(Vec<u8>, Option<Vec<u8>>)> {
         let rows = Rows::from(self.hold_export(meta)?);
         let encoded = self.files.offload(move || {
             let from = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-            let mut bytes = Vec::new();
-            let is_last = rows.range(from, Bound::Unbounded).all(|(key, value)| {
-                wire::put_row(&mut bytes, &key, &value);
-                bytes.len() < CHUNK_BYTES
+            // The last row exceeds the size, and growing would copy all others.
+            let mut bytes = Vec::with_capacity(size + size / 8);
+            let end = rows.range(from, Bound::Unbounded).find(|(key, value)| {
+                wire::put_row(&mut bytes, key, value);
+                bytes.len() >= size
             });
-            rows.check().map(|()| (bytes, is_last))
+            rows.check().map(|()| (bytes, end.map(|(key, _)| key.to_vec())))
         });
         encoded.await?.map_err(io::Error::other)
     }
