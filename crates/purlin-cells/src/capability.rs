@@ -137,11 +137,7 @@ impl Capability for CellsCapability {
                 (rpc.clone(), group, catalogue.clone()),
                 parts,
             ));
-            let weak = Arc::downgrade(&started);
-            catalogue.set_global_check(Box::new(move || {
-                let gateway = weak.upgrade();
-                Box::pin(async move { gateway?.global_need().await })
-            }));
+            catalogue.set_global(Arc::<Gateway>::downgrade(&started));
             serve_requests(&rpc, &Arc::downgrade(&started))?;
             let task = tokio::spawn(Arc::clone(&started).run(identity)).abort_handle();
             gateway = Some((started, task));

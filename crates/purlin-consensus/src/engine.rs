@@ -110,7 +110,7 @@ use self::{
     recovery::RecoveryState,
     rows::RowStore,
     runtime::seeded,
-    types::{MemberNode, Types, Vote},
+    types::{LogId, MemberNode, Types, Vote},
     watermarks::Watermarks,
 };
 pub(crate) use self::{
@@ -229,6 +229,8 @@ struct Inner {
     id: u64,
     /// Whether this member once had a log that was discarded.
     was_discarded: bool,
+    /// A machine on disk starts at its checkpoint, which is before this entry.
+    committed_at_start: Option<LogId>,
     config: EngineConfig,
     raft: DropWithoutLogs<Raft<Types, Machine>>,
     rpc: MembersRpc,
@@ -316,6 +318,7 @@ impl Engine {
         let applied = AppliedState::open(group, machine, rows)?;
         let log =
             Log::open(log, Arc::clone(&bounds), Arc::clone(&watermarks), Arc::clone(&applied))?;
+        let committed_at_start = log.committed()?;
         // A member with a vote or entries may have acknowledged a leader lease just before it
         // stopped. It must also ask the others whether its log is complete before it votes.
         let abstains = is_excluded || !bounds.is_empty();
@@ -389,6 +392,7 @@ impl Engine {
             me,
             id,
             was_discarded,
+            committed_at_start,
             config,
             raft,
             rpc,

@@ -466,7 +466,6 @@ impl Raft {
     pub fn health_problems(&self) -> Vec<String> {
         let mut health_problems: Vec<_> =
             self.statuses().iter().filter_map(GroupStatus::health_problem).collect();
-        health_problems.extend(self.unusable_groups());
         let has_failed = self.0.log.lock().as_ref().is_some_and(|log| log.health().has_failed());
         if health_problems.is_empty() && has_failed {
             health_problems.push(

@@ -57,6 +57,10 @@ pub(crate) async fn retire(
     let Some(catalogue) = node.service::<CoordinationCapability>().catalogue() else {
         return remove_from_all(node, name).await;
     };
+    // A node that is no gateway passes the removal of a gateway on to one, with the cell's own group.
+    if let Some(global) = catalogue.global() {
+        global.retire(name).await.map_err(|error| (error.clone(), error.outcome()))?;
+    }
     // Without a majority of `main` no planner works, and the removal reports that itself.
     let is_marked = catalogue.mark(name, Mark::Removal, REMOVAL_MARK_FOR).await.is_ok();
     let result = Box::pin(remove_from_all(node, name)).await;
@@ -64,18 +68,29 @@ pub(crate) async fn retire(
         Err((_, Outcome::NotDone)) if is_marked => {
             drop(catalogue.unmark(name, Mark::Removal).await)
         }
-        Ok(report) => Box::pin(restore_size_later(catalogue, report)).await,
+        Ok(report) => Box::pin(restore_size_later(node, catalogue, name, report)).await,
         Err(_) => {}
     }
     result
 }
 
-/// Lets the autopilot give a vote to the next new node, where none could take it now.
-async fn restore_size_later(catalogue: &Catalogue, report: &RetireReport) {
-    let Some(autopilot) = catalogue.autopilot() else { return };
+/// Lets the planner give the vote of `removed` to another node, where none could take it now. Without the
+/// autopilot, it does so only if the cluster has such a node, which may just have been slow.
+async fn restore_size_later(
+    node: &ClusterHost,
+    catalogue: &Catalogue,
+    removed: &NodeName,
+    report: &RetireReport,
+) {
+    let (autopilot, view) = (catalogue.autopilot(), node.cluster().view());
     let is_short = |(group, voters): &(&String, &Vec<String>)| {
-        (*group == MAIN || autopilot.groups.contains(*group))
-            && (voters.len() < 3 || voters.len().is_multiple_of(2))
+        let is_managed =
+            autopilot.as_ref().is_some_and(|it| *group == MAIN || it.groups.contains(*group));
+        let mut others =
+            view.members.iter().filter(|it| it.state != State::Left).map(|it| it.name());
+        let has_spare = (*group == MAIN || catalogue.owner(group).is_none())
+            && others.any(|it| it != removed && voters.iter().all(|voter| voter != it.as_str()));
+        (is_managed || has_spare) && (voters.len() < 3 || voters.len().is_multiple_of(2))
     };
     let wanted = report.voters.iter().filter(is_short).map(|(group, voters)| {
         let names = voters.iter().filter_map(|it| NodeName::recorded(it).ok()).collect();

@@ -88,7 +88,7 @@ impl DrainGuard {
 }
 
 async fn global_need(host: &Host) -> Option<String> {
-    host.started::<CoordinationCapability>()?.catalogue()?.global_need().await
+    host.started::<CoordinationCapability>()?.catalogue()?.global()?.need().await
 }
 
 /// Refuses if a group has a majority with this node and none without it. The last running member

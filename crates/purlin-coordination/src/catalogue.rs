@@ -9,12 +9,14 @@
 //! - `survey`: asks the members for their logs; `majority` and `recovery` draw pure conclusions from it
 //! - `marks`: nodes that are about to stop or are being removed; `settings`: what the autopilot wants
 //! - [`plan`]: where replicas belong; `autopilot`: moves them
+//! - `global`: the global group of a federation
 //! - `digests`: compares the states of a group's members
 
 mod autopilot;
 mod copy;
 mod digests;
 mod founding;
+mod global;
 mod keeper;
 mod majority;
 mod marks;
@@ -47,6 +49,7 @@ use tokio::task::AbortHandle;
 
 use self::{copy::LocalCopy, votes::Votes};
 pub use self::{
+    global::GlobalGroup,
     majority::Majority,
     marks::{Mark, Marks},
     recovery::{Remedy, Step},
@@ -94,6 +97,8 @@ struct Inner {
     votes: watch::Sender<Votes>,
     /// Whether this node has refused to found `main` again.
     has_refused_main: AtomicBool,
+    /// Whether `purlin recover` is at work here. Unlike `purlin raft recover`, it lets `main` grow again.
+    is_recovering: AtomicBool,
     /// Whether this node has stopped its groups because it belongs to a second founding.
     is_set_aside: AtomicBool,
     drain_intents: Arc<AtomicUsize>,
@@ -102,7 +107,7 @@ struct Inner {
     raises: Mutex<BTreeMap<&'static str, founding::Raise>>,
     /// Each group in which this node's state differs, with the index and the other members.
     diverged: Mutex<Vec<(String, u64, String)>>,
-    global_check: OnceLock<marks::GlobalCheck>,
+    global: OnceLock<Weak<dyn GlobalGroup>>,
     /// Whether this node switches the autopilot on, if it turns out to be a founder of `main`.
     starts_autopilot: AtomicBool,
     founded_with_autopilot: AtomicBool,
@@ -144,12 +149,13 @@ impl Catalogue {
             refreshing: tokio::sync::Mutex::default(),
             votes: watch::Sender::new(Votes::default()),
             has_refused_main: AtomicBool::new(false),
+            is_recovering: AtomicBool::new(false),
             is_set_aside: AtomicBool::new(false),
             drain_intents: Arc::default(),
             openers: Mutex::default(),
             raises: Mutex::default(),
             diverged: Mutex::default(),
-            global_check: OnceLock::new(),
+            global: OnceLock::new(),
             starts_autopilot: AtomicBool::new(starts_autopilot),
             founded_with_autopilot: AtomicBool::new(data.read(settings::FOUNDER_FILE)?.is_some()),
         }));

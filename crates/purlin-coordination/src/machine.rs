@@ -126,9 +126,11 @@ impl Coordination {
 
     /// Returns the keys that begin with `prefix`, in order, starting after `after`. The page is
     /// limited to `most` keys, to [`limits::PAGE_MAX`] keys and to about a megabyte.
+    ///
+    /// The catalogue's keys are listed only for a prefix that begins with `raft/`.
     #[must_use]
     pub fn scan(&self, prefix: &str, after: Option<&str>, most: usize) -> Page {
-        self.kv.scan(prefix, after, most, self.now)
+        self.kv.scan(prefix, self.hidden_from(prefix), after, most, self.now)
     }
 
     /// Returns the changes after revision `after` to keys that begin with `prefix`. Scans about
@@ -137,7 +139,14 @@ impl Coordination {
     /// # Errors
     /// [`Compacted`] if those changes are no longer kept.
     pub fn changes(&self, after: u64, prefix: &str, most: usize) -> Result<Changes, Compacted> {
-        self.kv.changes(after, prefix, most)
+        let (mut found, hidden) = (self.kv.changes(after, prefix, most)?, self.hidden_from(prefix));
+        found.changes.retain(|it| hidden.is_none_or(|hidden| !it.key.starts_with(hidden)));
+        Ok(found)
+    }
+
+    /// Returns the keys that a listing of `prefix` omits, so that programs see only the keys that they wrote.
+    fn hidden_from(&self, prefix: &str) -> Option<&'static str> {
+        (self.shard.is_none() && !prefix.starts_with("raft/")).then_some(crate::catalogue::PREFIX)
     }
 
     /// Returns the lease with this ID.

@@ -282,6 +282,13 @@ impl Table {
         })
     }
 
+    pub(crate) fn needs_group(&self, group: &str) -> bool {
+        self.layouts.values().any(|it| {
+            let mut groups = it.current.iter().chain(&it.previous).flat_map(|used| it.groups(used));
+            groups.any(|name| name == group)
+        })
+    }
+
     /// Counts the shards of all generations.
     pub(crate) fn all_shards(&self) -> usize {
         self.layouts.values().flat_map(|it| it.generations()).map(|it| it.shards.len()).sum()

@@ -91,6 +91,11 @@ impl Inner {
         for name in unlisted {
             self.raft.close_if_blank(&name).await;
             opened.remove(&name);
+            if self.raft.has_log(&name) {
+                // Only members are notified of a group's end. The others reply to this request with it.
+                let raft = self.raft.clone();
+                tokio::spawn(async move { raft.drop_if_removed(&name, RETRY_DELAY).await });
+            }
         }
         is_complete
     }

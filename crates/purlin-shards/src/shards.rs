@@ -256,12 +256,13 @@ impl Shards {
         Box::pin(moved).await.map(drop)
     }
 
-    /// Whether a store has the shard whose Raft group is `group`. True if `main` does not answer.
+    /// Whether a store keeps its data in the Raft group `group`. It does not in the shards that a re-shard is
+    /// filling or has replaced. True if `main` does not answer.
     #[purlin_macros::compiled_once]
     pub async fn has_group(&self, group: &str) -> bool {
         let Some(inner) = &self.0 else { return false };
         let table = tokio::time::timeout(5 * RETRY_DELAY, inner.current_table()).await;
-        table.ok().and_then(Result::ok).is_none_or(|table| table.has_group(group))
+        table.ok().and_then(Result::ok).is_none_or(|table| table.needs_group(group))
     }
 
     /// Lets this node hold and use the shards of `kind`, which run the machine `M`.

@@ -109,6 +109,9 @@ impl Gateway {
 
     async fn read(&self, place: Place, read: Read, deadline: Instant) -> Reply {
         let global = &self.federation()?.global;
+        if matches!(place, Place::Global) {
+            Box::pin(self.check_founding(deadline - Instant::now())).await?;
+        }
         match place {
             Place::Global => Ok(global
                 .read(&encode(&Query::Keys(read)), deadline - Instant::now())
@@ -139,6 +142,7 @@ impl Gateway {
         write.check()?;
         match place {
             Place::Global => {
+                Box::pin(self.check_founding(deadline - Instant::now())).await?;
                 let command = directory::Command::Write(write);
                 self.global_command(command, deadline - Instant::now()).await.map(|it| encode(&it))
             }

@@ -1,4 +1,4 @@
-//! Decides whether the global group can spare this gateway.
+//! Decides whether the global group can spare this gateway, and whether it has its vote there.
 //!
 //! A drain announces itself, and a hold is stored in its own cell, before either asks the other voters. Of
 //! two at the same time, at least one therefore sees the other.
@@ -6,20 +6,27 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use purlin_cluster::MemberCallError;
-use purlin_consensus::node::Replica;
-use purlin_coordination::catalogue::{Majority, Mark, Survey};
+use purlin_consensus::{
+    ManageError,
+    node::{Replica, VoteState},
+};
+use purlin_coordination::catalogue::{GlobalGroup, Majority, Mark, Survey};
 use purlin_core::NodeName;
-use purlin_host::Objection;
+use purlin_host::{BoxFuture, Objection};
 use purlin_net::{CallError, Method};
 use tokio::time::timeout;
 
 use super::{Gateway, federation::GLOBAL};
+use crate::config::gateway_name;
 
 /// Returns a gateway's log of the global group, and whether that gateway is about to stop.
 pub(super) const VOTE: Method<(), (Option<Replica>, bool)> = Method::new("purlin-cells.vote");
 const REPLY_WITHIN: Duration = Duration::from_secs(3);
 /// No hold can be made while the cell's `main` has no majority.
 const HOLDS_WITHIN: Duration = Duration::from_secs(1);
+/// The timeout of the request behind a readiness probe.
+const PROBE_WITHIN: Duration = Duration::from_millis(1_500);
+const CHANGE_WITHIN: Duration = Duration::from_secs(60);
 
 impl Gateway {
     fn global_replica(&self) -> Option<Replica> {
@@ -67,13 +74,6 @@ impl Gateway {
         Some((me, survey.majorities(&earlier).pop()?, stopping))
     }
 
-    /// Explains why the global group would have no caught-up majority without this gateway.
-    #[purlin_macros::compiled_once]
-    pub(crate) async fn global_need(&self) -> Option<String> {
-        let (me, global, stopping) = self.survey().await?;
-        global.needs(&me, &stopping)
-    }
-
     /// Objects if the global group has a majority only with this gateway. A sole voter may drain.
     #[purlin_macros::compiled_once]
     pub(crate) async fn may_drain(&self) -> Result<(), Objection> {
@@ -86,5 +86,50 @@ impl Gateway {
                 format!("no tenant of any cell could be served: {why}"),
             )),
         }
+    }
+}
+
+impl GlobalGroup for Gateway {
+    fn need(&self) -> BoxFuture<'_, Option<String>> {
+        Box::pin(async {
+            let (me, global, stopping) = self.survey().await?;
+            global.needs(&me, &stopping)
+        })
+    }
+
+    fn lacks_vote(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async {
+            let (me, voters) =
+                (gateway_name(&self.config.name, self.group.node().as_str()), self.voters());
+            // Before the founding no voter has a log, and a cell must not wait for the others.
+            let has_joined = self.state(|state| state.federation != 0).unwrap_or(false);
+            let votes = self.global_replica().is_some_and(|it| it.votes && it.voters.len() == 1);
+            if !has_joined || votes || !me.is_ok_and(|me| voters.contains(&me)) {
+                return false;
+            }
+            let Ok(federation) = self.federation() else { return true };
+            let states = federation.raft.restore_votes(&[GLOBAL.to_owned()], PROBE_WITHIN).await;
+            states != [VoteState::NoMember]
+        })
+    }
+
+    fn retire<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<(), ManageError>> {
+        Box::pin(async move {
+            let mut voters = BTreeSet::from_iter(self.voters());
+            let name = gateway_name(&self.config.name, node.as_str());
+            let Some(name) = name.ok().filter(|name| voters.contains(name)) else { return Ok(()) };
+            let refused = || {
+                ManageError::Refused(format!(
+                    "{name} votes in the global group, and no other gateway of its cell can take the vote: \
+                     run `purlin cells voters` first"
+                ))
+            };
+            let federation = self.federation().map_err(|_starting| refused())?;
+            let gateways = federation.gateways(&self.config.name, None);
+            let successor = gateways.iter().find(|it| !voters.contains(it.name()));
+            voters.insert(successor.ok_or_else(refused)?.name().clone());
+            voters.remove(&name);
+            federation.raft.set_members(GLOBAL, &voters, &BTreeSet::new(), CHANGE_WITHIN).await
+        })
     }
 }

@@ -119,6 +119,15 @@ impl Gateway {
         tokio::time::timeout(within, Box::pin(read)).await.unwrap_or_else(|_| Err(late()))
     }
 
+    /// Fails if the global group was founded again. That follows an outage, so a recent read rules it out.
+    pub(super) async fn check_founding(&self, within: Duration) -> Result<(), CellError> {
+        let confirmed_at = self.view.lock().confirmed_at;
+        match confirmed_at.is_some_and(|at| self.clock.continuous() - at < 4 * READ_EVERY) {
+            true => Ok(()),
+            false => self.read_directory(within).await,
+        }
+    }
+
     fn adopt(&self, pages: Vec<Changes>, started: Instant, cell_id: u64) -> Result<(), CellError> {
         let joined = self.state(|state| state.federation)?;
         let mut view = self.view.lock();

@@ -325,8 +325,10 @@ impl Engine {
         );
         let added = self.add(term, id, name, votes).await;
         self.changed(added, &members).await?;
-        if votes {
-            let voters = voters.into_iter().filter(|voter| !old.contains(voter)).chain([id]);
+        // An earlier leader may have left the old log in the first half of a joint configuration.
+        if old.iter().any(|old| members.voter_ids().any(|voter| voter == *old)) {
+            let others = voters.into_iter().filter(|voter| !old.contains(voter));
+            let voters = others.chain(votes.then_some(id));
             let replace = ChangeMembers::ReplaceAllVoters(voters.collect());
             let changed = self.step(term, replace).await;
             self.changed(changed, &members).await?;

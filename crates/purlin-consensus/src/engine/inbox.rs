@@ -130,6 +130,11 @@ impl Engine {
         match kind {
             wire::Kind::Append => {
                 let (append, lease) = take!(wire::take_append(body));
+                if self.is_leader_outdated(&append) {
+                    self.exclude_now();
+                    stopped(responder);
+                    return Ok(());
+                }
                 if !self.0.promise.extend(Instant::now(), lease.length(&self.0.config)) {
                     responder.reject(&Rejection::here("this member is voting"));
                     return Ok(());
@@ -194,7 +199,8 @@ impl Engine {
             wire::Kind::Rows => {
                 let (chunk, rows) = take!(wire::take_rows(body));
                 let rows = rows.to_vec();
-                tokio::spawn(async move { engine.receive_rows(chunk, rows, responder).await });
+                // The first poll queues for a lock, which keeps the chunks in their order.
+                poll_then_spawn(async move { engine.receive_rows(chunk, rows, responder).await });
             }
             wire::Kind::Confirm => {
                 let term = take!(wire::take_confirm(body));

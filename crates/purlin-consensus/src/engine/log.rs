@@ -72,6 +72,12 @@ impl Log {
         Ok(Self { log, bounds, watermarks, applied })
     }
 
+    /// Returns the last entry that was known to be committed, if the log still has it.
+    pub(super) fn committed(&self) -> io::Result<Option<LogId>> {
+        let Some(bytes) = self.log.meta(COMMITTED) else { return Ok(None) };
+        Ok(decode_log_id(&bytes)?.filter(|id| id.index < self.log.bounds().end))
+    }
+
     fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let stored = self.log.read(from..to, bytes_max).map_err(io::Error::other)?;
         let mut entries = Vec::with_capacity(stored.len());

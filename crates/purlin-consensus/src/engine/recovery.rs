@@ -196,7 +196,7 @@ impl Engine {
 
     fn exclude(&self) {
         let group = self.0.group;
-        tracing::error!(group, "stopping the group: it was recovered without this node's log");
+        tracing::error!(group, "stopping the group: it has continued without this node's log");
         self.0.gate.close();
         self.0.election_timer.allow(false);
         if let Some(log) = &*self.0.log.lock() {

@@ -55,15 +55,17 @@ pub(crate) struct MemberLogs {
 }
 
 impl Engine {
-    /// Returns the members. A log that lacks at most `lag_max` entries counts as current.
+    /// Returns the members. A connected log that lacks at most `lag_max` entries counts as current.
     pub(crate) fn member_logs(&self, lag_max: u64) -> MemberLogs {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         let (stored, last) = (&metrics.membership_config, metrics.last_log_index.unwrap_or(0));
         let voter = |log: &u64| {
             let matched = metrics.replication.as_ref().and_then(|it| *it.get(log)?);
-            let is_current = matched.is_some_and(|id| id.index + lag_max >= last);
             let name = stored.membership().get_node(log)?.0.clone();
+            // The log of an idle group stays complete after its link to the leader has failed.
+            let is_current = matched.is_some_and(|id| id.index + lag_max >= last)
+                && self.0.rpc.peer(&name).is_ok_and(|peer| !peer.is_down());
             Some((name, *log, is_current || *log == self.0.id))
         };
         let sets = stored.membership().get_joint_config().iter();
@@ -146,8 +148,8 @@ impl Engine {
         if self.is_excluded() {
             status.role = Role::Stopped;
             status.stopped = Some(
-                "the group was recovered without this node's log; run `purlin raft recover \
-                 GROUP` on this node, or `purlin recover`, for the next steps"
+                "the group was recovered without this node's log, or has continued from an outdated \
+                 disk; run `purlin raft recover GROUP` on this node, or `purlin recover`, for the next steps"
                     .to_owned(),
             );
         }

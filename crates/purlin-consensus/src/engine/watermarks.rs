@@ -11,6 +11,9 @@
 //! that lost writes it had just reported as flushed, is detected only while that leader is
 //! reachable. Doing better would cost an extra round trip per command.
 //!
+//! An undetected copy can elect a leader that lacks committed entries. A member that has them then stops as
+//! after a recovery, and keeps its log.
+//!
 //! # Source
 //! Alagappan et al. 2018 (only the others can tell what a member has lost).
 
@@ -20,12 +23,17 @@ use std::{
 };
 
 use bytes::Bytes;
-use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::{async_runtime::watch::WatchReceiver as _, raft::AppendEntriesRequest};
 use parking_lot::Mutex;
 use purlin_core::NodeName;
 use purlin_net::{ChannelId, PartitionKey, rpc::CallOptions};
 
-use super::{Engine, wire};
+use super::{
+    Engine,
+    codec::term_of,
+    types::{LogId, Types},
+    wire,
+};
 
 /// The highest committed index known to be in each log, by log number.
 #[derive(Debug, Default)]
@@ -131,6 +139,23 @@ impl Engine {
     pub(crate) fn has_lost_entry(&self, known: u64) -> bool {
         lacks_entry(self.0.bounds.next(), known)
     }
+
+    /// Whether the sender of `request` lacks an entry that this member knows to be committed.
+    pub(super) fn is_leader_outdated(&self, request: &AppendEntriesRequest<Types>) -> bool {
+        let Some(committed) = self.0.applied.last().max(self.0.committed_at_start) else {
+            return false;
+        };
+        let entries = request.entries.iter().map(|entry| entry.log_id);
+        // A deposed leader may lack it, and openraft refuses that one.
+        entries.chain(request.prev_log_id).any(|id| contradicts(id, committed))
+            && self.0.bounds.follows(request.vote.leader_id.term)
+    }
+}
+
+/// Whether no log can have both entries. Terms never fall within a log.
+fn contradicts(one: LogId, other: LogId) -> bool {
+    let terms = term_of(&one).cmp(&term_of(&other));
+    terms.is_ne() && terms != one.index.cmp(&other.index)
 }
 
 /// Whether a log whose next index is `next` lacks entry `known`. A `known` of 0 means that nothing
@@ -141,7 +166,7 @@ fn lacks_entry(next: u64, known: u64) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{super::codec::log_id, *};
 
     #[test]
     fn a_log_has_lost_entries_only_if_it_ends_before_its_watermark() {
@@ -149,6 +174,13 @@ mod tests {
         assert!(!lacks_entry(8, 7));
         assert!(lacks_entry(7, 7));
         assert!(lacks_entry(0, 7));
+    }
+
+    #[test]
+    fn two_entries_contradict_each_other_only_if_the_later_term_is_not_at_a_later_index() {
+        let with = |term, index| contradicts(log_id(term, index), log_id(2, 10));
+        assert!(with(3, 9) && with(3, 10) && with(1, 10) && with(1, 11));
+        assert!(!(with(3, 11) || with(1, 9) || with(2, 9) || with(2, 10) || with(2, 11)));
     }
 
     #[test]

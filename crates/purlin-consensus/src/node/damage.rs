@@ -78,7 +78,9 @@ impl Raft {
     }
 
     /// Returns one sentence for each group that waits for a new snapshot.
-    pub(super) fn unusable_groups(&self) -> Vec<String> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unusable_groups(&self) -> Vec<String> {
         let (unusable, groups) = (self.0.unusable.lock().clone(), self.0.groups.read());
         let text = |name: &str| {
             format!(

@@ -116,7 +116,11 @@ pub(super) fn on_ended(raft: Raft, group: u64, mut request: RawRequest<'_, '_>, 
     let group_state =
         raft.0.groups.read().get(&group).map(|running| Arc::clone(&running.group_state));
     let is_affected = |group_state: Arc<GroupState>| match group_state.engine() {
-        Some(engine) => engine.is_blank() || logs.contains(&engine.id()),
+        // A member that was removed just before the end is not in `logs`, but its members are.
+        Some(engine) => {
+            let mut known = engine.logs().into_iter().chain([engine.id()]);
+            engine.is_blank() || known.any(|log| logs.contains(&log))
+        }
         // A client has no log to compare, so it trusts only the nodes that it contacts for the
         // group. Others may have the tombstone of an earlier group with the same name.
         None => group_state.is_contact(request.peer.name()),

@@ -168,6 +168,40 @@ async fn a_voter_with_a_stale_copy_of_its_disk_rejoins_as_a_new_member() {
     assert_eq!(world.sum(0).await, done.reply + 100);
 }
 
+/// No other member has seen the entries that the stale copy lacks.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_stops_and_keeps_its_log_when_a_stale_copy_has_elected_a_leader() {
+    let mut world = TestCluster::of(3, 3).await;
+    world.add(0, 1).await;
+    let [intact, behind, stale] = ["n1", "n2", "n3"].map(name);
+    assert_eq!((world.sum(1).await, world.sum(2).await), (1, 1));
+    world.kill(&behind).await;
+    world.kill(&stale).await;
+    let (dir, copy) = (world.dir.path().join("n3"), world.dir.path().join("copy"));
+    copy_dir(&dir, &copy);
+    world.restart(&stale).await;
+    for _ in 0..20 {
+        world.add(0, 1).await;
+    }
+    let term = world.status(0).term;
+    world.kill(&intact).await;
+    world.kill(&stale).await;
+    std::fs::remove_dir_all(&dir).unwrap();
+    std::fs::rename(&copy, &dir).unwrap();
+    world.restart(&behind).await;
+    world.restart(&stale).await;
+    assert_eq!(world.add(0, 1).await, 2);
+    // The lost entries have a term that the two have not seen, and may use again.
+    while world.status(0).term <= term {
+        let follower = world.nodes[1 - world.leader().await].name.clone();
+        world.nodes[0].raft.transfer("main", &follower, TIMEOUT).await.ok();
+    }
+    world.restart(&intact).await;
+    until("the member stops", || world.status(2).role == Role::Stopped).await;
+    assert!(world.status(2).stopped.unwrap().contains("outdated disk"));
+    assert!(world.status(2).last > world.status(0).last);
+}
+
 /// The copied disk has another member's log number, so this node would vote and campaign as it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_voter_with_another_members_disk_rejoins_as_a_new_member() {
@@ -344,11 +378,12 @@ async fn a_log_without_its_snapshot_is_kept_until_a_majority_can_replace_it() {
     let files = Vec::from_iter(files.map(|file| file.unwrap().path()));
     files.iter().for_each(|file| std::fs::write(file, "damaged").unwrap());
     world.restart(&damaged).await;
-    assert!(world.nodes[1].raft.health_problems()[0].contains("its log is kept"));
+    assert!(world.nodes[1].raft.unusable_groups()[0].contains("its log is kept"));
+    assert_eq!(world.nodes[1].raft.health_problems(), [""; 0], "the node serves its other groups");
     assert!(files.iter().all(|file| file.exists()));
     world.restart(&down).await;
     until("the member votes again", || world.groups[1].status().is_some_and(|it| votes(&it))).await;
-    assert_eq!((world.sum(1).await, world.nodes[1].raft.health_problems()), (sum, Vec::new()));
+    assert_eq!((world.sum(1).await, world.nodes[1].raft.unusable_groups()), (sum, Vec::new()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -302,9 +302,12 @@ fn describe<'a>(step: &'a Step, survey: &Survey) -> (&'static str, Option<&'a No
     let discarding = Vec::from_iter(step.discarding.iter().map(NodeName::as_str)).join(", ");
     match &step.remedy {
         Remedy::Copy(node, last) => {
-            let text = format!(
+            let mut text = format!(
                 "continues from entry {last} on {node}; later writes that only {gone} had are lost"
             );
+            if step.group == MAIN {
+                text += ", and sequences can return their numbers again";
+            }
             ("recover", Some(node), text)
         }
         Remedy::Empty(node) if step.group == MAIN => {
@@ -315,6 +318,9 @@ fn describe<'a>(step: &'a Step, survey: &Survey) -> (&'static str, Option<&'a No
         }
         Remedy::Empty(node) => {
             ("empty", Some(node), format!("no copy survives: it starts EMPTY on {node}"))
+        }
+        Remedy::Abandon if step.group.starts_with(Shards::GROUP_PREFIX) => {
+            ("abandon", None, "no copy survives, and no store keeps its data there".to_owned())
         }
         Remedy::Abandon => {
             ("abandon", None, "no copy survives: it starts EMPTY at its next use".to_owned())
@@ -331,7 +337,7 @@ fn describe<'a>(step: &'a Step, survey: &Survey) -> (&'static str, Option<&'a No
             "discard",
             Some(node),
             format!(
-                "works; the logs on {discarding} are from before its recovery, and are discarded"
+                "works; the logs on {discarding} belong to an earlier history of it, and are discarded with the writes that only they have"
             ),
         ),
         Remedy::Unopened(node) => (

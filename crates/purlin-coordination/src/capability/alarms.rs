@@ -8,7 +8,8 @@ use crate::{Coordination, machine::limits};
 
 pub(super) fn of(running: &Running) -> Vec<Alarm> {
     let (raft, mut alarms) = (&running.raft, Vec::new());
-    alarms.extend(raft.health_problems().into_iter().map(|text| Alarm::error("group", text)));
+    let problems = raft.health_problems().into_iter().chain(raft.unusable_groups());
+    alarms.extend(problems.map(|text| Alarm::error("group", text)));
     let statuses = raft.statuses();
     alarms.extend(statuses.iter().filter_map(|status| {
         let (name, why) = (&status.name, status.damage.as_ref()?);
@@ -38,10 +39,28 @@ fn refusal(raft: &Raft, status: &GroupStatus) -> Option<Alarm> {
         ));
     }
     let usage = raft.opened::<Coordination>(name)?.stale(Coordination::usage).ok()?.value;
-    let has_space = usage.kv_bytes + limits::VALUE_BYTES_MAX as u64 <= limits::KV_BYTES_MAX;
-    let why = format!(
-        "new keys or large values, because it has {} keys with {} bytes: delete some",
-        usage.keys, usage.kv_bytes
-    );
-    (usage.keys >= limits::KEYS_MAX || !has_space).then(|| alarm("group", &why))
+    refused_keys(usage.keys, usage.kv_bytes).map(|why| alarm("group", &why))
+}
+
+/// Says what a store of keys refuses at this size.
+fn refused_keys(keys: usize, bytes: u64) -> Option<String> {
+    let has_space = bytes + limits::VALUE_BYTES_MAX as u64 <= limits::KV_BYTES_MAX;
+    (keys >= limits::KEYS_MAX || !has_space).then(|| {
+        format!(
+            "new keys or large values, because it has {keys} keys with {bytes} bytes: delete some"
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_alarm_begins_where_a_valid_write_can_be_refused() {
+        let most = limits::KV_BYTES_MAX - limits::VALUE_BYTES_MAX as u64;
+        assert_eq!(refused_keys(limits::KEYS_MAX - 1, most), None);
+        assert!(refused_keys(limits::KEYS_MAX, 0).is_some());
+        assert!(refused_keys(1, most + 1).is_some());
+    }
 }

@@ -20,8 +20,9 @@ use tokio::{
 };
 
 use super::{
-    Catalogue, MAIN, Wanted,
+    Catalogue, LocalCopy, MAIN, Wanted, Write,
     plan::{Group, Host, HostState, Hosts, Members, Names, Plan, Step, VoterRecord, next_step},
+    settings::wanted_key,
 };
 
 const PAUSE: Duration = Duration::from_secs(1);
@@ -51,7 +52,7 @@ impl Catalogue {
         let mut seen = Seen::new();
         loop {
             sleep(PAUSE).await;
-            let (autopilot, wanted) = (self.autopilot(), self.wanted());
+            let (copy, autopilot, wanted) = (self.copy(), self.autopilot(), self.wanted());
             if autopilot.is_none() && wanted.is_empty() {
                 seen.clear();
                 continue;
@@ -68,9 +69,8 @@ impl Catalogue {
                 let wanted = wanted.iter().find(|(name, _)| name == group).map(|(_, it)| it);
                 let dead_after = manages.map(|it| it.dead_after);
                 let hosts = self.hosts_of(&status.voters, dead_after, &mut before, &mut seen);
-                if let Err(why) =
-                    Box::pin(self.pilot_group(status, hosts, wanted, dead_after.is_some())).await
-                {
+                let step = self.pilot_group(status, hosts, (wanted, &copy), dead_after.is_some());
+                if let Err(why) = Box::pin(step).await {
                     tracing::debug!(group, why, "a step of the autopilot failed");
                 }
             }
@@ -102,7 +102,8 @@ impl Catalogue {
                 for group in wanted.iter().flat_map(|_| self.0.raft.names()) {
                     if self.owner(&group) == Some(GroupMembers::Main)
                         && !moving.contains(&group)
-                        && self.0.raft.status_of(&group).and_then(members) != wanted
+                        && self.0.raft.status_of(&group).and_then(members)
+                            != wanted.as_ref().map(|it| self.possible(&group, it))
                     {
                         let count = before.get(&group).unwrap_or(&0) + 1;
                         checks.insert(group, count);
@@ -118,9 +119,20 @@ impl Catalogue {
             {
                 checks.remove(&group);
                 moving.insert(group.clone());
+                let wanted = self.possible(&group, &wanted);
                 moves.spawn(self.clone().move_group(group, wanted));
             }
         }
+    }
+
+    /// Omits the learners that cannot join `group` now, because they would block each change of its voters.
+    fn possible(&self, group: &str, (voters, learners): &(Names, Names)) -> (Names, Names) {
+        let (view, status) = (self.0.rpc.cluster().view(), self.0.raft.status_of(group));
+        let members = status.map(|it| &it.voters | &it.learners).unwrap_or_default();
+        let can_join = |node: &&NodeName| {
+            members.contains(*node) || view.get(node).is_some_and(|it| it.is_reachable())
+        };
+        (voters.clone(), learners.iter().filter(can_join).cloned().collect())
     }
 
     /// Returns `group` when its move has ended.
@@ -173,7 +185,7 @@ impl Catalogue {
         &self,
         status: GroupStatus,
         mut hosts: Hosts,
-        wanted: Option<&Wanted>,
+        (wanted, copy): (Option<&Wanted>, &LocalCopy),
         is_managed: bool,
     ) -> Result<(), String> {
         let (group, now) = (status.name.clone(), Members::of(&self.0.me, status));
@@ -184,15 +196,21 @@ impl Catalogue {
                 return self.set_members(&group, after, &now.learners).await;
             }
             _ if now.is_joint => return Ok(()),
-            Some(it) if !it.step.contains(&now.voters) => return self.want(&group, None).await,
+            Some(it) if !it.step.contains(&now.voters) => {
+                return self.want(copy, &group, None).await;
+            }
             Some(it) if now.voters != it.step[1] => {
-                return self.continue_move(&group, &now, &hosts, it).await;
+                return self.continue_move(&group, &now, &hosts, (it, copy)).await;
             }
             Some(Wanted { step: [before, _], .. }) if !now.learners.is_disjoint(before) => {
                 return self.set_members(&group, &now.voters, &(&now.learners - before)).await;
             }
             Some(it) if !is_managed && now.voters.len() >= it.size => {
-                return self.want(&group, None).await;
+                return self.want(copy, &group, None).await;
+            }
+            // The move has ended. A return to the former voters is now an operator's choice.
+            Some(it) if it.step[0] != now.voters => {
+                return self.want(copy, &group, Some(Wanted::growing(it.size, now.voters))).await;
             }
             _ => {}
         }
@@ -205,7 +223,7 @@ impl Catalogue {
         self.confirm(&group, &now.voters, &mut hosts).await?;
         let Some(after) = next_voters(&hosts, &now, size, is_pinned) else { return Ok(()) };
         tracing::info!(group, before = ?now.voters, ?after, "the autopilot changes the voters of a group");
-        self.want(&group, Some(Wanted { size, step: [now.voters, after] })).await
+        self.want(copy, &group, Some(Wanted { size, step: [now.voters, after] })).await
     }
 
     /// Asks the nodes themselves before a move begins, because a view can be wrong.
@@ -240,7 +258,7 @@ impl Catalogue {
         group: &str,
         now: &Members,
         hosts: &Hosts,
-        wanted: &Wanted,
+        (wanted, copy): (&Wanted, &LocalCopy),
     ) -> Result<(), String> {
         let new = &wanted.step[1] - &now.voters;
         // The steps remove all other learners, which are an operator's here.
@@ -264,7 +282,7 @@ impl Catalogue {
             }
             Some(Step::Record(_)) => {
                 self.set_members(group, &now.voters, &others).await?;
-                self.want(group, Some(Wanted::growing(wanted.size, now.voters.clone()))).await
+                self.want(copy, group, Some(Wanted::growing(wanted.size, now.voters.clone()))).await
             }
         }
     }
@@ -281,7 +299,15 @@ impl Catalogue {
             .map_err(|it| it.to_string())
     }
 
-    async fn want(&self, group: &str, wanted: Option<Wanted>) -> Result<(), String> {
-        self.set_wanted(vec![(group.to_owned(), wanted)]).await.map_err(|it| it.to_string())
+    /// Replaces what is wanted, unless a removal or a recovery has changed it since `copy` was read.
+    async fn want(
+        &self,
+        copy: &LocalCopy,
+        group: &str,
+        wanted: Option<Wanted>,
+    ) -> Result<(), String> {
+        let (key, value) = (wanted_key(group), wanted.as_ref().map(Wanted::encode));
+        let write = Write { if_modified: Some(copy.modified(&key)), key, value };
+        self.write_and_refresh(vec![write]).await.map_err(|it| it.to_string())
     }
 }

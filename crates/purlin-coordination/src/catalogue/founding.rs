@@ -21,8 +21,9 @@ use purlin_host::{Alarm, BoxError, BoxFuture, DataDir};
 use tokio::time::sleep;
 
 use super::{
-    Catalogue, Inner, MAIN, RECOVERED_KEY, VERSION_KEY, Write, put,
+    Catalogue, Inner, MAIN, RECOVERED_KEY, VERSION_KEY, Wanted, Write, put,
     record::{self, Record},
+    settings::wanted_key,
 };
 use crate::{
     Coordination,
@@ -78,8 +79,16 @@ impl Registrar for Hooks {
         }
         let then = vec![put(RECOVERED_KEY, &floor.to_string())];
         let mark = Command::Txn { txn: Txn { then, ..Txn::default() } };
-        let announce =
-            Command::Txn { txn: Txn { then: vec![put(VERSION_KEY, "")], ..Txn::default() } };
+        let mut then = vec![put(VERSION_KEY, "")];
+        // A crash right after the recovery must not leave the group with one voter.
+        if group == MAIN && inner.is_recovering.load(Ordering::Relaxed) {
+            let own = inner.raft.stored_replicas(&[MAIN.to_owned()]).remove(MAIN);
+            let size = own.and_then(|it| it.voters.last().map(Vec::len)).filter(|size| *size > 0);
+            let wanted =
+                Wanted::growing(size.unwrap_or(inner.first_voters), [inner.me.clone()].into());
+            then.push(put(&wanted_key(MAIN), &wanted.encode()));
+        }
+        let announce = Command::Txn { txn: Txn { then, ..Txn::default() } };
         let (token, revision) = (Advance::Token(floor).encode(), Advance::Revision(floor).encode());
         let commands = match group {
             MAIN => vec![token, mark, revision, announce],

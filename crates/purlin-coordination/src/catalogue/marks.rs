@@ -14,15 +14,11 @@ use std::{
 
 use purlin_cluster::drain::Phase;
 use purlin_core::NodeName;
-use purlin_host::BoxFuture;
 
 use super::Catalogue;
 use crate::{client::KvError, machine::limits};
 
 pub(super) const PREFIX: &str = "raft/catalogue/nodes/";
-
-/// Explains why the global group of a federation needs this node.
-pub(super) type GlobalCheck = Box<dyn Fn() -> BoxFuture<'static, Option<String>> + Send + Sync>;
 
 /// Why no group may count on a node, or give it a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -110,16 +106,6 @@ impl Catalogue {
     pub fn will_drain(&self) -> bool {
         self.0.drain_intents.load(Ordering::SeqCst) > 0
             || self.0.rpc.cluster().drain_progress().borrow().phase != Phase::Serving
-    }
-
-    /// Sets the function behind [`Catalogue::global_need`]. Only the first call counts.
-    pub fn set_global_check(&self, check: GlobalCheck) {
-        self.0.global_check.get_or_init(|| check);
-    }
-
-    /// Explains why the global group of a federation needs this node, if it does.
-    pub async fn global_need(&self) -> Option<String> {
-        self.0.global_check.get()?().await
     }
 
     fn incarnation(&self, node: &NodeName) -> u64 {

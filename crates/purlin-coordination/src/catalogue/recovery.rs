@@ -42,6 +42,27 @@ pub enum Remedy {
     Unopened(NodeName),
 }
 
+impl Remedy {
+    /// Returns the node that becomes the only voter.
+    fn new_voter(&self) -> Option<&NodeName> {
+        match self {
+            Self::Copy(node, _) | Self::Empty(node) => Some(node),
+            _ => None,
+        }
+    }
+}
+
+/// Lists the groups that each node recovers.
+fn recoveries(steps: &[&Step]) -> BTreeMap<NodeName, Recoveries> {
+    let mut all = BTreeMap::<_, Recoveries>::new();
+    for step in steps {
+        if let Some(node) = step.remedy.new_voter() {
+            all.entry(node.clone()).or_default().push((step.group.clone(), None));
+        }
+    }
+    all
+}
+
 impl Survey {
     /// Lists the steps of a recovery, `main` first. It assumes that the nodes which did not reply are lost.
     #[must_use]
@@ -111,45 +132,39 @@ impl Catalogue {
     /// Carries out `steps`. Returns the error of each group that failed, and whether its outcome is unknown.
     #[purlin_macros::compiled_once]
     pub async fn recover(&self, steps: &[Step]) -> BTreeMap<String, (String, bool)> {
-        let (mut recoveries, mut discards) =
-            (BTreeMap::<_, Recoveries>::new(), BTreeMap::<_, Recoveries>::new());
-        for step in steps {
-            if let Remedy::Copy(node, _) | Remedy::Empty(node) = &step.remedy {
-                recoveries.entry(node.clone()).or_default().push((step.group.clone(), None));
+        // A group's wanted size is stored before its recovery, because no later survey could tell the size.
+        // The node that recovers `main` stores that one itself.
+        let (growing, others): (Vec<_>, Vec<_>) =
+            steps.iter().partition(|it| it.group != MAIN && self.has_own_members(&it.group));
+        let mut failures = self.recover_on_each(recoveries(&others)).await;
+        let wanted = growing.iter().filter_map(|it| {
+            let size = if it.voters.is_empty() { self.0.first_voters } else { it.voters.len() };
+            let voters = [it.remedy.new_voter()?.clone()].into();
+            Some((it.group.clone(), Some(Wanted::growing(size, voters))))
+        });
+        let abandoned = steps.iter().filter(|it| it.remedy == Remedy::Abandon);
+        let abandoned = Vec::from_iter(abandoned.map(|it| it.group.clone()));
+        let wanted = Vec::from_iter(wanted);
+        let groups = Vec::from_iter(wanted.iter().map(|it| &it.0).chain(&abandoned).cloned());
+        match self.set_wanted(wanted).await.and(self.remove(&abandoned).await) {
+            Ok(()) => failures.extend(self.recover_on_each(recoveries(&growing)).await),
+            Err(error) => {
+                let text = format!("the catalogue was not updated: {error}");
+                failures.extend(groups.into_iter().map(|group| (group, (text.clone(), true))));
             }
         }
-        let mut failures = self.recover_on_each(recoveries).await;
-        let (mut wanted, mut abandoned) = (Vec::new(), Vec::new());
-        for Step { group, remedy, voters, discarding } in
-            steps.iter().filter(|it| !failures.contains_key(&it.group))
-        {
-            let node = match remedy {
-                Remedy::Copy(node, _) | Remedy::Empty(node) | Remedy::Working(node) => node,
-                Remedy::Abandon => {
-                    abandoned.push(group.clone());
-                    continue;
+        let mut discards = BTreeMap::<_, Recoveries>::new();
+        for step in steps.iter().filter(|it| !failures.contains_key(&it.group)) {
+            if let Remedy::Copy(node, _) | Remedy::Empty(node) | Remedy::Working(node) =
+                &step.remedy
+            {
+                for other in &step.discarding {
+                    let discard = (step.group.clone(), Some(node.clone()));
+                    discards.entry(other.clone()).or_default().push(discard);
                 }
-                Remedy::Impossible | Remedy::Unopened(_) => continue,
-            };
-            for other in discarding {
-                discards
-                    .entry(other.clone())
-                    .or_default()
-                    .push((group.clone(), Some(node.clone())));
-            }
-            if !matches!(remedy, Remedy::Working(_)) && self.has_own_members(group) {
-                let size = if voters.is_empty() { self.0.first_voters } else { voters.len() };
-                wanted.push((group.clone(), Some(Wanted::growing(size, [node.clone()].into()))));
             }
         }
         failures.extend(self.recover_on_each(discards).await);
-        let groups =
-            Vec::from_iter(wanted.iter().map(|(group, _)| group).chain(&abandoned).cloned());
-        let written = async { self.set_wanted(wanted).await.and(self.remove(&abandoned).await) };
-        if let Err(error) = written.await {
-            let text = format!("the catalogue was not updated: {error}");
-            failures.extend(groups.into_iter().map(|group| (group, (text.clone(), true))));
-        }
         failures
     }
 

@@ -170,10 +170,14 @@ impl Catalogue {
     #[purlin_macros::compiled_once]
     pub async fn set_wanted(&self, groups: Vec<(String, Option<Wanted>)>) -> Result<(), KvError> {
         let write = |(group, wanted): (String, Option<Wanted>)| Write {
-            key: format!("{WANTED_PREFIX}{group}"),
+            key: wanted_key(&group),
             value: wanted.as_ref().map(Wanted::encode),
             if_modified: None,
         };
         self.write_and_refresh(groups.into_iter().map(write).collect()).await
     }
+}
+
+pub(super) fn wanted_key(group: &str) -> String {
+    format!("{WANTED_PREFIX}{group}")
 }

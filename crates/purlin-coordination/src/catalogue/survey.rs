@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -174,7 +174,9 @@ impl Catalogue {
     }
 
     async fn recover_here(&self, groups: &Recoveries) -> Failures {
+        self.0.is_recovering.store(true, Ordering::Relaxed);
         let results = groups.iter().zip(self.0.raft.recover_all(groups).await);
+        self.0.is_recovering.store(false, Ordering::Relaxed);
         let failed =
             results.filter_map(|((group, _), result)| Some((group.clone(), result.err()?)));
         failed

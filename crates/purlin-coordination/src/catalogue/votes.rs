@@ -99,7 +99,12 @@ impl Catalogue {
         }
         let mut votes = self.0.votes.subscribe();
         drop(timeout(PROBE_WAIT, votes.wait_for(|it| it.is_checked && it.behind.is_empty())).await);
-        self.0.votes.borrow().unready_reason()
+        let reason = self.0.votes.borrow().unready_reason();
+        if reason.is_some() {
+            return reason;
+        }
+        let text = "this node has not regained its vote in the global group";
+        self.global()?.lacks_vote().await.then(|| text.to_owned())
     }
 
     pub(super) async fn check_votes(

@@ -68,6 +68,7 @@ impl Kv {
     pub(super) fn scan(
         &self,
         prefix: &str,
+        hidden: Option<&str>,
         after: Option<&str>,
         most: usize,
         now: LogTime,
@@ -80,7 +81,8 @@ impl Kv {
         let mut remaining = self
             .entries
             .range::<str, _>((from, Bound::Unbounded))
-            .take_while(|(key, _)| key.starts_with(prefix));
+            .take_while(|(key, _)| key.starts_with(prefix))
+            .filter(|(key, _)| hidden.is_none_or(|hidden| !key.starts_with(hidden)));
         let mut entries = Vec::new();
         let mut bytes = 0;
         while entries.len() < most && bytes < limits::VALUE_BYTES_MAX as u64 {

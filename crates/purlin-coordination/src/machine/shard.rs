@@ -187,7 +187,12 @@ impl Coordination {
                 let is_emptied = next.stage == Stage::Filling && now.stage != Stage::Filling;
                 now.step < next.step && now.stage != Stage::Retired && !is_emptied
             }
-            None => self.revision() == 0 && self.numbers.last == 0,
+            // A recovery raises the counters of a shard that was never used.
+            None if self.revision() > 0 => {
+                let usage = self.usage();
+                usage.compacted == usage.revision && usage.keys == 0 && usage.leases == 0
+            }
+            None => self.numbers.last == 0,
         };
         if !is_allowed {
             return Err(validate::malformed("step", next.step, OUTDATED));

@@ -1,8 +1,8 @@
-//! The catalogue's work in the background: comparisons of states, scrubs, and the autopilot's start.
+//! The catalogue's work in the background: comparisons of states, scrubs, the autopilot and surveys.
 //!
 //! These tests run in the simulator because they wait for hours.
 
-use std::io;
+use std::{collections::BTreeSet, io};
 
 use purlin::{
     Node, NodeBuilder,
@@ -11,7 +11,11 @@ use purlin::{
         machine::QueryReply,
         snapshot::{SnapshotError, SnapshotReader, SnapshotWriter},
     },
-    coordination::CoordinationCapability,
+    coordination::{
+        CoordinationCapability,
+        catalogue::{Autopilot, Catalogue},
+    },
+    core::NodeName,
     tables::{Definition, Json},
 };
 use purlin_sim::{World, condition::members, secs};
@@ -125,6 +129,25 @@ fn a_halted_machine_is_an_error_with_its_reason() {
 }
 
 #[test]
+fn a_leader_without_space_for_its_checkpoint_is_an_error_with_its_reason() {
+    let mut world = World::new(1);
+    world.start_with("a", |node| node.raft_voters(["a"])).unwrap();
+    let write = async |node: Node| {
+        let voters = ["a".parse().unwrap()].into();
+        let group = node.raft().unwrap().group::<OnDisk<InRows>>("own", &voters).await.unwrap();
+        group.command(&false, secs(5)).await.unwrap();
+    };
+    world.run_for(secs(3)).unwrap().on("a", write).unwrap();
+    let refuses = |world: &mut World, free: u64| {
+        world.disk("a").limit(world.disk("a").bytes() + free);
+        world.run_for(secs(35)).unwrap();
+        alarms(world).iter().any(|it| it.starts_with("disk: group own refuses writes"))
+    };
+    assert!(refuses(&mut world, 1 << 20));
+    assert!(!refuses(&mut world, 1 << 30));
+}
+
+#[test]
 fn a_scrub_finds_damage_in_embedded_tables_that_no_request_reads() {
     let mut world = World::new(1);
     world.start_with("a", |node| node.set("raft.scrub_every", "5s")).unwrap();
@@ -149,17 +172,12 @@ fn a_scrub_finds_damage_in_embedded_tables_that_no_request_reads() {
     assert!(alarms.iter().any(|it| it.starts_with("damaged_rows: ")), "{alarms:?}");
 }
 
+pub(crate) fn catalogue(node: &Node) -> Catalogue {
+    node.host().get::<CoordinationCapability>().unwrap().catalogue().unwrap().clone()
+}
+
 fn has_autopilot(world: &mut World) -> bool {
-    let is_on = |node: &Node| {
-        node.host()
-            .get::<CoordinationCapability>()
-            .unwrap()
-            .catalogue()
-            .unwrap()
-            .autopilot()
-            .is_some()
-    };
-    world.run_for(secs(10)).unwrap().at("a", is_on).unwrap()
+    world.run_for(secs(10)).unwrap().at("a", |node| catalogue(node).autopilot().is_some()).unwrap()
 }
 
 #[test]
@@ -182,4 +200,71 @@ fn the_key_for_the_autopilot_applies_only_to_a_new_cluster() {
     assert!(!has_autopilot(&mut world));
     world.crash("c").lose_disk("c").restart("c").unwrap();
     assert!(!has_autopilot(&mut world));
+}
+
+fn names(text: &str) -> BTreeSet<NodeName> {
+    text.split_whitespace().map(|name| name.parse().unwrap()).collect()
+}
+
+fn with_spares(spares: &[&str]) -> World {
+    let mut world = cluster(|node| node);
+    for name in spares {
+        world.start_with(name, |node| node.raft_voters(NAMES)).unwrap();
+    }
+    world.run_for(secs(5)).unwrap();
+    world
+}
+
+fn set_main(world: &mut World, voters: &'static str, learners: &'static str) {
+    let set = async move |node: Node| {
+        node.raft().unwrap().set_members("main", &names(voters), &names(learners), secs(20)).await
+    };
+    world.on("a", set).unwrap().unwrap();
+}
+
+/// Returns the voters that the group with this prefix has half a minute later.
+fn later_voters(world: &mut World, prefix: &str) -> BTreeSet<NodeName> {
+    let groups = world.run_for(secs(30)).unwrap().at("a", |node| node.raft().unwrap().statuses());
+    groups.unwrap().into_iter().find(|it| it.name.starts_with(prefix)).unwrap().voters
+}
+
+#[test]
+fn an_operator_can_return_to_the_voters_that_the_autopilot_has_replaced() {
+    let mut world = with_spares(&["d"]);
+    let switch_on = async |node: Node| {
+        let autopilot = Autopilot { dead_after: secs(2), groups: BTreeSet::new() };
+        catalogue(&node).set_autopilot(Some(&autopilot)).await.unwrap();
+    };
+    world.on("a", switch_on).unwrap();
+    assert_eq!(later_voters(world.crash("c"), "main"), names("a b d"));
+    world.restart("c").unwrap().run_for(secs(10)).unwrap();
+    set_main(&mut world, "a b c", "");
+    assert_eq!(later_voters(&mut world, "main"), names("a b c"));
+}
+
+#[test]
+fn a_group_follows_the_voters_of_main_while_a_learner_of_main_is_down() {
+    let mut world = with_spares(&["d", "e"]);
+    set_main(&mut world, "a b c", "e");
+    world.crash("e").run_for(secs(20)).unwrap();
+    let create =
+        async |node: Node| drop(node.tables().create(&Definition::new("t", ["id"])).await.unwrap());
+    world.on("a", create).unwrap();
+    set_main(&mut world, "a b d", "e");
+    assert_eq!(later_voters(&mut world, "purlin.tables"), names("a b d"));
+}
+
+#[test]
+fn a_follower_that_has_lost_its_link_to_the_leader_does_not_count_for_a_stop() {
+    let mut world = cluster(|node| node);
+    let leader = world.at("a", |node| node.raft().unwrap().status_of("main").unwrap().leader);
+    let leader = leader.flatten().unwrap();
+    let others = Vec::from_iter(NAMES.into_iter().filter(|it| *it != leader.as_str()));
+    let needs_third = async |node: Node| {
+        let main = catalogue(&node).survey().await.majorities(&BTreeSet::new()).remove(0);
+        main.needs(&node.id().name, &BTreeSet::new()).is_some()
+    };
+    assert!(!world.on(others[0], needs_third).unwrap());
+    world.cut_streams(leader.as_str(), others[1]).run_for(secs(20)).unwrap();
+    assert!(world.on(others[0], needs_third).unwrap());
 }

@@ -16,7 +16,7 @@ use purlin::{
 };
 use purlin_sim::{World, ms, secs};
 
-use crate::events::assert_detected;
+use crate::{catalogue::catalogue, events::assert_detected};
 
 const VOTERS: &str = "a--a1,b--b1,c--c1";
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
@@ -299,6 +299,46 @@ fn a_home_begins_a_new_epoch_after_the_group_of_its_gateways_was_recovered() {
     wait(&mut world, secs(15));
     on(&mut world, "a1", put);
     assert_eq!(on(&mut world, "b1", async |node| node.cells().home("t").await).epoch, 2);
+}
+
+#[test]
+fn a_gateway_with_an_empty_disk_is_ready_only_when_it_has_its_global_vote_again() {
+    let mut world = federation(&["a1", "a2", "a3"]);
+    let reason = async |node: Node| catalogue(&node).unready_reason().await;
+    world.run_for(secs(5)).unwrap().partition(["a1", "a2", "a3"], ["b1", "c1"]);
+    world.crash("a1").restart("a1").unwrap().run_for(secs(15)).unwrap();
+    assert_eq!(world.on("a1", reason).unwrap(), None, "an intact log needs no other cell");
+    world.crash("a1").lose_disk("a1").restart("a1").unwrap().run_for(secs(20)).unwrap();
+    let unready = world.on("a1", reason).unwrap();
+    assert!(unready.as_ref().is_some_and(|it| it.contains("global group")), "{unready:?}");
+    world.heal().run_for(secs(60)).unwrap();
+    assert_eq!(world.on("a1", reason).unwrap(), None);
+}
+
+#[test]
+fn a_cell_refuses_the_keys_of_a_global_group_that_was_founded_again() {
+    let mut world = federation(&["a1", "a2", "a3"]);
+    on(&mut world, "a2", async |node| node.cells().global().put("owner", "alice").await);
+    for host in HOSTS {
+        world.crash(host).lose_disk(host);
+    }
+    for host in HOSTS {
+        world.restart(host).unwrap();
+    }
+    wait(&mut world, secs(60));
+    let put = async |node: Node| node.cells().global().put("owner", "bob").await;
+    assert_eq!(world.on("a2", put).unwrap().unwrap_err().outcome(), Outcome::NotDone);
+}
+
+#[test]
+fn the_removal_of_a_gateway_gives_its_global_vote_to_another_of_its_cell() {
+    let mut world = federation(&["a1", "a2", "a3"]);
+    world.run_for(secs(5)).unwrap().crash("a1").run_for(secs(20)).unwrap();
+    let retire =
+        async |node: Node| catalogue(&node).global().unwrap().retire(&"a1".parse().unwrap()).await;
+    world.on("a2", retire).unwrap().unwrap();
+    world.crash("c1").run_for(secs(20)).unwrap();
+    on(&mut world, "b1", async |node| node.cells().set_home("t", "b").await);
 }
 
 #[test]

@@ -309,3 +309,19 @@ fn a_full_store_refuses_only_writes_that_grow_it() {
     run(Operation::Delete { key: "0".to_owned() }).unwrap();
     run(write("more".to_owned(), large)).unwrap();
 }
+
+#[test]
+fn the_keys_of_the_catalogue_are_listed_and_watched_only_under_their_own_prefix() {
+    let (mut group, own) = (Group::default(), "raft/catalogue/version");
+    for key in ["a", own, "z"] {
+        group.run(&put(key, ""));
+    }
+    let machine = group.machine();
+    for (prefix, expected) in [("", &["a", "z"][..]), ("r", &[]), ("raft/", &[own])] {
+        let page = machine.scan(prefix, None, 2);
+        assert_eq!(Vec::from_iter(page.entries.iter().map(|(key, _)| key.as_str())), expected);
+        assert!(!page.has_more);
+        let found = machine.changes(0, prefix, 10).unwrap();
+        assert_eq!(Vec::from_iter(found.changes.iter().map(|it| it.key.as_str())), expected);
+    }
+}

@@ -45,6 +45,16 @@ fn copy(source: &Group, at: &mut Position, targets: &mut [Group], is_last: bool)
 }
 
 #[test]
+fn a_group_that_was_recovered_before_its_first_stage_becomes_a_shard() {
+    let mut group = Group::default();
+    group.put(&Request::Upgrade { to: Coordination::VERSION });
+    for advance in [Advance::Token(1 << 50), Advance::Revision(1 << 50)] {
+        assert_eq!(group.run(&advance.encode()), Reply::Noted);
+    }
+    assert_eq!(change(&mut group, (0, 1), Stage::Filling, 1), Reply::Noted);
+}
+
+#[test]
 fn only_the_first_tag_of_a_name_chooses_its_shard() {
     assert_eq!(["a{b}c{d}", "{}{b}", "a{b", "{{b}}"].map(tag), [Some("b"), None, None, Some("{b")]);
     assert_eq!(shard_of("orders/{acme}/7", 16), shard_of("acme", 16));
