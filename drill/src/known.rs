@@ -92,6 +92,16 @@ pub const KNOWN: &[Known] = &[
         replay: STALE_SURVIVOR,
     },
     Known {
+        fault: "A recovery continues each group from its own newest copy, so the groups can lose different writes",
+        actions: &[Action::LoseMajority],
+        signs: &[
+            (Violation::JobWithoutEffect, ""),
+            (Violation::EffectWithoutEvent, ""),
+            (Violation::CountedTwice, "booked orders"),
+        ],
+        replay: ("0:packet-loss:993 1500:lose-majority:731", 5),
+    },
+    Known {
         fault: "The node that starts last replaces a subscription's query",
         actions: &[Action::Deploy],
         signs: &[(Violation::EventWithoutJob, "")],

@@ -5,6 +5,7 @@ use std::{
     ffi::OsStr,
     io::{self, Write as _},
     num::NonZeroUsize,
+    os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
     process::{Command, ExitCode},
     sync::{
@@ -29,6 +30,11 @@ use tracing_subscriber::EnvFilter;
 
 /// Further signals are ignored for this long, because `timeout` and some shells send two.
 const CLEANS_UP_WITHIN: Duration = Duration::from_secs(10);
+
+/// A simulated crash never frees the node's memory, so the program replaces itself after this many runs.
+const RUNS_IN_PROCESS_MAX: u64 = 25;
+/// Passes the first seed, the runs, the failed runs and the elapsed seconds to the next process.
+const PROGRESS: &str = "PURLIN_DRILL_PROGRESS";
 
 /// Prints a line. A reader that has left, as `head` does, must not stop a run before it has cleaned up.
 macro_rules! say {
@@ -185,10 +191,17 @@ fn sweep(options: &Options) -> io::Result<bool> {
         true => options.threads.map_or_else(thread::available_parallelism, Ok)?.get(),
         false => 1,
     };
-    let first = options.seed.unwrap_or_else(|| purlin::core::Rng::from_os().next_u64() >> 32);
-    let count = options.seeds.or_else(|| options.minutes.map(|_| u64::MAX)).unwrap_or(1);
-    let time = options.minutes.map_or(Duration::MAX, |it| Duration::from_secs(u64::from(it) * 60));
-    let (began, begun, totals) = (Instant::now(), AtomicU64::new(0), Mutex::default());
+    let progress = std::env::var(PROGRESS).unwrap_or_default();
+    let progress = Vec::from_iter(progress.split(' ').filter_map(|it| it.parse().ok()));
+    let [first, done, failed, seconds] = progress.try_into().unwrap_or_else(|_absent| {
+        [options.seed.unwrap_or_else(|| purlin::core::Rng::from_os().next_u64() >> 32), 0, 0, 0]
+    });
+    let all = options.seeds.or_else(|| options.minutes.map(|_| u64::MAX)).unwrap_or(1);
+    let count = if options.simulate { all.min(done + RUNS_IN_PROCESS_MAX) } else { all };
+    let time = options.minutes.map(|it| (u64::from(it) * 60).saturating_sub(seconds));
+    let time = time.map_or(Duration::MAX, Duration::from_secs);
+    let totals = Mutex::new(Totals { runs: done, failed, ..Totals::default() });
+    let (began, begun) = (Instant::now(), AtomicU64::new(done));
     let work = || -> io::Result<()> {
         loop {
             let number = begun.fetch_add(1, Ordering::Relaxed);
@@ -208,7 +221,7 @@ fn sweep(options: &Options) -> io::Result<bool> {
     let Totals { runs, failed, coverage, unchecked, violations } = totals.into_inner();
     say!("\n{coverage}\n");
     for ((label, violation), (count, seed)) in violations {
-        say!("{label} {violation}: in {count} of {runs} runs, first with seed {seed}");
+        say!("{label} {violation}: in {count} of {} runs, first with seed {seed}", runs - done);
     }
     let lacking = if unchecked > 0 {
         format!("; {unchecked} had a check without a verdict")
@@ -216,6 +229,11 @@ fn sweep(options: &Options) -> io::Result<bool> {
         String::new()
     };
     say!("{} passed, {failed} failed{lacking}", runs - failed);
+    if runs < all && began.elapsed() < time {
+        let progress = format!("{first} {runs} {failed} {}", seconds + began.elapsed().as_secs());
+        let mut next = Command::new(std::env::current_exe()?);
+        return Err(next.args(std::env::args_os().skip(1)).env(PROGRESS, progress).exec());
+    }
     Ok(failed == 0)
 }
 
