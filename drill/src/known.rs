@@ -98,8 +98,9 @@ pub const KNOWN: &[Known] = &[
             (Violation::JobWithoutEffect, ""),
             (Violation::EffectWithoutEvent, ""),
             (Violation::CountedTwice, "booked orders"),
+            (Violation::Outage, "has missed the positions"),
         ],
-        replay: ("0:packet-loss:993 1500:lose-majority:731", 5),
+        replay: ("0:packet-loss:616 2600:lose-majority:446", 7),
     },
     Known {
         fault: "The node that starts last replaces a subscription's query",
