@@ -139,7 +139,7 @@ impl Drill {
         }
         self.discard(old).await?;
         self.forget(old).await?;
-        self.wait_for_voters().await
+        self.wait_until_ready().await
     }
 
     /// docs/operations/nodes.md: no command moves a vote, except those of a cell's gateways.

@@ -57,7 +57,7 @@ pub(crate) async fn retire(
     let Some(catalogue) = node.service::<CoordinationCapability>().catalogue() else {
         return remove_from_all(node, name).await;
     };
-    // A node that is no gateway passes the removal of a gateway on to one, with the cell's own group.
+    // Each removal of a gateway reaches a gateway, because only gateways run the group `purlin.cells`.
     if let Some(global) = catalogue.global() {
         global.retire(name).await.map_err(|error| (error.clone(), error.outcome()))?;
     }

@@ -92,7 +92,7 @@ impl Inner {
             self.raft.close_if_blank(&name).await;
             opened.remove(&name);
             if self.raft.has_log(&name) {
-                // Only members are notified of a group's end. The others reply to this request with it.
+                // A removed member is not notified of the group's end. This request makes a member notify it.
                 let raft = self.raft.clone();
                 tokio::spawn(async move { raft.drop_if_removed(&name, RETRY_DELAY).await });
             }

@@ -119,7 +119,8 @@ impl Gateway {
         tokio::time::timeout(within, Box::pin(read)).await.unwrap_or_else(|_| Err(late()))
     }
 
-    /// Fails if the global group was founded again. That follows an outage, so a recent read rules it out.
+    /// Fails if the global group was founded again. A second founding takes seconds, so a recent read of
+    /// the directory is enough.
     pub(super) async fn check_founding(&self, within: Duration) -> Result<(), CellError> {
         let confirmed_at = self.view.lock().confirmed_at;
         match confirmed_at.is_some_and(|at| self.clock.continuous() - at < 4 * READ_EVERY) {
