@@ -8,7 +8,7 @@ use std::{
 
 use axum::{
     body::{Body, HttpBody},
-    http::header,
+    http::{HeaderValue, header},
     response::Response,
 };
 use bytes::Bytes;
@@ -131,13 +131,18 @@ pub(super) fn guard_download(
     app: &Arc<App>,
     identity: Identity,
     eviction: Option<Eviction>,
-    response: Response,
+    mut response: Response,
 ) -> Response {
     if matches!(identity, Identity::Anonymous) || response.body().size_hint().exact().is_some() {
         return response;
     }
     let has_events =
         response.headers().get(header::CONTENT_TYPE).is_some_and(|it| it == sse::MEDIA_TYPE);
+    // An eviction closes the connection after a complete stream. Without this header, a client could
+    // send its next request on that connection.
+    if has_events && matches!(eviction, Some(Eviction::Connection(_))) {
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
     response.map(|body| {
         let stage = Mutex::new(Stage::Open(body, Waker::noop().clone()));
         let shared = Arc::new(SharedDownload { app: Arc::clone(app), identity, eviction, stage });

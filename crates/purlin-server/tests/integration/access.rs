@@ -87,6 +87,8 @@ impl Caller {
     async fn open(&self, path: &str) -> SseReader {
         let response = self.request(&format!("GET {path}"), "").await;
         assert_eq!(response.status(), 200, "{path}");
+        // The end of its token closes the connection, so the client must not use it again.
+        assert_eq!(response.headers()["connection"], "close", "{path}");
         SseReader::new(response)
     }
 }
