@@ -64,7 +64,7 @@ const ENDED: u8 = 7;
 pub(crate) struct Identity {
     /// The number of the log.
     pub(crate) id: u64,
-    /// Whether the log has never held an entry or a vote.
+    /// Whether the log has never held an entry.
     pub(crate) is_blank: bool,
     /// The highest committed index that this member knows the requester's log to contain.
     pub(crate) watermark: u64,
@@ -160,7 +160,9 @@ fn is_other_founding(own: u64, members: &[u64], leader_logs: &[u64]) -> bool {
 impl Engine {
     /// Describes this member's log, and how far the requester's log `log` is known to reach.
     pub(crate) fn identity(&self, log: u64) -> Identity {
-        let is_blank = self.is_new();
+        // A vote alone commits nothing. It may be for a first founder that has lost its disk since.
+        let has_entries = self.0.bounds.next() > 0 || self.0.applied.index() > 0;
+        let is_blank = !has_entries && !self.0.was_discarded;
         Identity {
             id: self.0.id,
             is_blank,
