@@ -18,6 +18,9 @@ use crate::{
 
 /// How long a node may take to report its name.
 const NAME_WITHIN: Duration = Duration::from_secs(2);
+/// How long a command that waits for a change also waits for its node, and how often it asks.
+const RESTART_WITHIN: Duration = Duration::from_secs(20);
+const RESTART_POLL: Duration = Duration::from_millis(250);
 
 /// The HTTP endpoint of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -277,6 +280,18 @@ impl Client {
         response.decode::<E>().map_err(|error| self.failure(error))
     }
 
+    /// Repeats the read `call` while no node responds, because the node may be restarting. For a command
+    /// that waits for a change which continues without it.
+    ///
+    /// # Errors
+    /// The outer failure ends the command: the node has not returned.
+    #[doc(hidden)]
+    pub async fn poll<T, F: Future<Output = Result<T, Failure>>>(
+        call: impl Fn() -> F,
+    ) -> Result<Result<T, Failure>, Failure> {
+        poll_for(RESTART_WITHIN, call).await
+    }
+
     /// Like [`Client::call`], but also returns the whole document, with the fields of newer releases.
     #[doc(hidden)]
     pub async fn document<T: DeserializeOwned>(
@@ -411,9 +426,48 @@ fn normalize_url(url: &str) -> String {
     url.trim_end_matches('/').replace("//localhost:", "//127.0.0.1:")
 }
 
+async fn poll_for<T, F: Future<Output = Result<T, Failure>>>(
+    within: Duration,
+    call: impl Fn() -> F,
+) -> Result<Result<T, Failure>, Failure> {
+    let started = tokio::time::Instant::now();
+    loop {
+        match call().await {
+            Err(Failure::Unreachable(why)) if started.elapsed() >= within => {
+                return Err(Failure::Unknown(format!(
+                    "the change continues, but the node has stopped responding: check the result on another \
+                     node; {why}"
+                )));
+            }
+            Err(Failure::Unreachable(_)) => tokio::time::sleep(RESTART_POLL).await,
+            result => return Ok(result),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Polls a node that refuses the first two connections.
+    async fn poll_restarting(within: Duration) -> Result<Result<(), Failure>, Failure> {
+        let calls = std::cell::Cell::new(0);
+        let call = || match calls.replace(calls.get() + 1) {
+            0 | 1 => std::future::ready(Err(Failure::Unreachable("refused".to_owned()))),
+            _ => std::future::ready(Ok(())),
+        };
+        poll_for(within, call).await
+    }
+
+    #[tokio::test]
+    async fn a_poll_waits_for_a_node_that_restarts() {
+        assert!(matches!(poll_restarting(Duration::MAX).await, Ok(Ok(()))));
+    }
+
+    #[tokio::test]
+    async fn a_poll_has_an_unknown_outcome_if_its_node_does_not_return_in_time() {
+        assert!(matches!(poll_restarting(Duration::ZERO).await, Err(Failure::Unknown(_))));
+    }
 
     #[test]
     fn a_node_may_be_given_with_or_without_scheme() {

@@ -87,11 +87,11 @@ fn row(home: &TenantHome) -> Row {
 async fn settled(client: &Client, tenant: &str, within: Duration) -> Result<TenantHome, Failure> {
     let (deadline, mut state) = (Instant::now() + within, String::from("changing"));
     while Instant::now() < deadline {
-        match client.call_within(api::GetTenant::new(tenant), (), WITHIN).await {
+        match Client::poll(|| client.call_within(api::GetTenant::new(tenant), (), WITHIN)).await? {
             Ok(home) if home.state == "ready" => return Ok(home),
             Ok(home) => state = home.state.replace('_', " "),
             Err(failure) if has_ended(&failure) => return Err(failure),
-            // The node may be restarting.
+            // Another gateway may be taking over.
             Err(_) => {}
         }
         sleep(POLL_INTERVAL).await;

@@ -115,8 +115,7 @@ async fn wait(
     let bar = progress_bar("{spinner} {msg}", output);
     let (mut shown, mut since) = (String::new(), Instant::now());
     while since.elapsed() < STALLED_AFTER {
-        // A node that does not answer may be restarting.
-        if let Ok(list) = client.call(api::List::new(), ()).await {
+        if let Ok(list) = Client::poll(|| client.call(api::List::new(), ())).await? {
             let store = list.stores.into_iter().find(|it| it.name == name && it.kind == kind);
             let store =
                 store.ok_or_else(|| Failure::NotDone(format!("the store {name} was removed")))?;
