@@ -13,10 +13,11 @@ use purlin_cluster::{View, swim::State};
 use purlin_consensus::{ManageError, Raft, placement};
 use purlin_coordination::{
     CoordinationCapability,
-    catalogue::{Catalogue, MAIN, Mark, Wanted},
+    catalogue::{MAIN, Mark, Wanted},
 };
 use purlin_core::{NodeName, Outcome};
 use purlin_handler::ClusterHost;
+use purlin_host::GroupMembers;
 use tokio::time::{Instant, sleep};
 
 use crate::groups;
@@ -64,40 +65,55 @@ pub(crate) async fn retire(
     // Without a majority of `main` no planner works, and the removal reports that itself.
     let is_marked = catalogue.mark(name, Mark::Removal, REMOVAL_MARK_FOR).await.is_ok();
     let result = Box::pin(remove_from_all(node, name)).await;
-    match &result {
-        Err((_, Outcome::NotDone)) if is_marked => {
-            drop(catalogue.unmark(name, Mark::Removal).await)
-        }
-        Ok(report) => Box::pin(restore_size_later(node, catalogue, name, report)).await,
-        Err(_) => {}
+    if is_marked && matches!(result, Err((_, Outcome::NotDone))) {
+        drop(catalogue.unmark(name, Mark::Removal).await);
     }
     result
 }
 
-/// Lets the planner give the vote of `removed` to another node, where none could take it now. Without the
-/// autopilot, it does so only if the cluster has such a node, which may just have been slow.
+/// Lets the planner give the vote of `removed` in `group` to another node, if none could take it now. Without
+/// the autopilot, it does so only if the cluster has such a node, which may just have been slow.
 async fn restore_size_later(
     node: &ClusterHost,
-    catalogue: &Catalogue,
     removed: &NodeName,
-    report: &RetireReport,
+    group: &str,
+    voters: &BTreeSet<NodeName>,
 ) {
-    let (autopilot, view) = (catalogue.autopilot(), node.cluster().view());
-    let is_short = |(group, voters): &(&String, &Vec<String>)| {
-        let is_managed =
-            autopilot.as_ref().is_some_and(|it| *group == MAIN || it.groups.contains(*group));
-        let mut others =
-            view.members.iter().filter(|it| it.state != State::Left).map(|it| it.name());
-        let has_spare = (*group == MAIN || catalogue.owner(group).is_none())
-            && others.any(|it| it != removed && voters.iter().all(|voter| voter != it.as_str()));
-        (is_managed || has_spare) && (voters.len() < 3 || voters.len().is_multiple_of(2))
-    };
-    let wanted = report.voters.iter().filter(is_short).map(|(group, voters)| {
-        let names = voters.iter().filter_map(|it| NodeName::recorded(it).ok()).collect();
-        (group.clone(), Some(Wanted::growing((voters.len() | 1).max(3), names)))
-    });
-    if let Err(error) = catalogue.set_wanted(wanted.collect()).await {
-        tracing::warn!(%error, "a group stays smaller after a removal: use `purlin raft members`");
+    let Some(catalogue) = node.service::<CoordinationCapability>().catalogue() else { return };
+    let is_managed =
+        catalogue.autopilot().is_some_and(|it| group == MAIN || it.groups.contains(group));
+    let view = node.cluster().view();
+    let mut others = view.members.iter().filter(|it| it.state != State::Left).map(|it| it.name());
+    let has_spare = (group == MAIN || catalogue.owner(group).is_none())
+        && others.any(|it| it != removed && !voters.contains(it));
+    if !(is_managed || has_spare) || !needs_successor(voters) {
+        return;
+    }
+    let wanted = Wanted::growing((voters.len() | 1).max(3), voters.clone());
+    if let Err(error) = catalogue.set_wanted(vec![(group.to_owned(), Some(wanted))]).await {
+        tracing::warn!(group, %error, "a group stays smaller after a removal: use `purlin raft members`");
+    }
+}
+
+/// The members that could take no vote at some time during a removal. One of them may be the replacement, so a group waits
+/// for them before it shrinks.
+#[derive(Default)]
+struct UnavailableMembers {
+    names: BTreeSet<NodeName>,
+    until: Option<Instant>,
+}
+
+impl UnavailableMembers {
+    fn add(&mut self, view: &View, removed: &NodeName) {
+        let down = view.members.iter().filter(|it| it.state != State::Left && !it.is_placeable());
+        self.names.extend(down.map(|it| it.name()).filter(|it| *it != removed).cloned());
+    }
+
+    /// Whether a group with the voters `staying` still waits. All groups together wait for `RETRY_FOR`.
+    fn should_wait(&mut self, staying: &BTreeSet<NodeName>) -> bool {
+        needs_successor(staying)
+            && !self.names.is_subset(staying)
+            && Instant::now() < *self.until.get_or_insert_with(|| Instant::now() + RETRY_FOR)
     }
 }
 
@@ -107,7 +123,8 @@ async fn remove_from_all(
 ) -> Result<RetireReport, (ManageError, Outcome)> {
     let (mut report, mut outcome) = (RetireReport::default(), Outcome::NotDone);
     wait_for_suspects(node).await;
-    let mut deadline = Instant::now() + RETRY_FOR;
+    let (mut deadline, mut unavailable) =
+        (Instant::now() + RETRY_FOR, UnavailableMembers::default());
     loop {
         let nodes = groups::everywhere(node).await;
         if is_report_missing(node, &nodes, name) {
@@ -118,7 +135,7 @@ async fn remove_from_all(
             sleep(RETRY_INTERVAL).await;
             continue;
         }
-        let (mut failure, mut has_changed) = (None, false);
+        let (mut failure, mut has_changed, mut must_repeat) = (None, false, false);
         for group in latest_groups(nodes, name) {
             let Some(leader) = group.leader.clone().filter(|_| group.role == "leader") else {
                 failure = Some(ManageError::NoQuorum(group.name));
@@ -132,8 +149,11 @@ async fn remove_from_all(
                 report.remaining.insert(group.name, leader);
                 continue;
             };
-            match remove_from_group(node, raft, &group, name).await {
-                Ok(voters) => {
+            match remove_from_group(node, raft, &group, name, &mut unavailable).await {
+                Ok(None) => (must_repeat, deadline) = (true, Instant::now() + RETRY_FOR),
+                Ok(Some(voters)) => {
+                    // Now, because a later group may fail, and a repeated removal would skip this one.
+                    Box::pin(restore_size_later(node, name, &group.name, &voters)).await;
                     (outcome, has_changed) = (Outcome::Unknown, true);
                     if !report.voters.contains_key(&group.name) {
                         deadline = Instant::now() + RETRY_FOR;
@@ -151,7 +171,7 @@ async fn remove_from_all(
                     let may_pass = is_busy
                         && matches!(&error, ManageError::Refused(why) if !why.contains(NO_MAJORITY));
                     if may_pass && Instant::now() < deadline {
-                        has_changed = true;
+                        must_repeat = true;
                     } else {
                         failure = Some(error);
                     }
@@ -160,7 +180,9 @@ async fn remove_from_all(
         }
         match failure {
             // A step that a planner began before the mark may have added the node again.
-            None if has_changed && Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
+            None if must_repeat || (has_changed && Instant::now() < deadline) => {
+                sleep(RETRY_INTERVAL).await
+            }
             None => return Ok(report),
             Some(error @ ManageError::Refused(_)) => return Err((error, outcome)),
             Some(error) if Instant::now() >= deadline => return Err((error, outcome)),
@@ -197,22 +219,25 @@ async fn wait_for_suspects(node: &ClusterHost) {
     }
 }
 
-/// Removes `name` from one group and returns the new voters.
+/// Removes `name` from one group and returns the new voters, or `None` if the group waits for a successor.
 async fn remove_from_group(
     node: &ClusterHost,
     raft: &Raft,
     group: &RaftGroupReport,
     name: &NodeName,
-) -> Result<BTreeSet<NodeName>, ManageError> {
+    unavailable: &mut UnavailableMembers,
+) -> Result<Option<BTreeSet<NodeName>>, ManageError> {
     let others = |names: &[String]| -> BTreeSet<NodeName> {
         names.iter().filter_map(|it| NodeName::recorded(it).ok()).filter(|it| it != name).collect()
     };
     let (staying, learners) = (others(&group.voters), others(&group.learners));
     let view = node.cluster().view();
+    unavailable.add(&view, name);
     let available = view.members.iter().filter(|it| it.is_placeable() && it.name() != name);
     let available: BTreeSet<_> = available.map(|member| member.name().clone()).collect();
     let zones = placement::zones(&view, staying.union(&available));
-    let choices = match staying.len() < group.voters.len() {
+    let votes = staying.len() < group.voters.len();
+    let choices = match votes {
         true => voter_choices(&staying, &learners, &available, &zones),
         false => vec![staying.clone()],
     };
@@ -227,14 +252,34 @@ async fn remove_from_group(
         group.name
     ));
     for voters in choices {
+        unavailable.add(&node.cluster().view(), name);
+        if votes && voters == staying && unavailable.should_wait(&staying) {
+            return Ok(None);
+        }
         let learners = learners.difference(&voters).cloned().collect();
         match raft.set_members(&group.name, &voters, &learners, CHANGE_WITHIN).await {
             // The successor may not use this group.
-            Err(error @ ManageError::Refused(_)) => refusal = error,
-            result => return result.map(|()| voters),
+            Err(error @ ManageError::Refused(_)) => {
+                refusal = error;
+                if is_on_all_voters(node, &group.name) {
+                    unavailable.names.extend(&voters - &staying);
+                }
+            }
+            result => return result.map(|()| Some(voters)),
         }
     }
     Err(refusal)
+}
+
+/// Whether each voter of `main` is expected to run `group`, so that a refusal suggests a fault.
+fn is_on_all_voters(node: &ClusterHost, group: &str) -> bool {
+    let catalogue = node.service::<CoordinationCapability>().catalogue();
+    group == MAIN || catalogue.is_some_and(|it| it.owner(group) == Some(GroupMembers::Main))
+}
+
+/// A fourth or sixth voter would not let the group survive more failures.
+fn needs_successor(staying: &BTreeSet<NodeName>) -> bool {
+    staying.len() < 3 || staying.len().is_multiple_of(2)
 }
 
 /// Lists the voter sets that could follow the removal of a voter, best first. Each has a majority
@@ -245,10 +290,8 @@ fn voter_choices(
     available: &BTreeSet<NodeName>,
     zones: &BTreeMap<NodeName, String>,
 ) -> Vec<BTreeSet<NodeName>> {
-    // A fourth or sixth voter would not let the group survive more failures.
-    let needs_successor = staying.len() < 3 || staying.len().is_multiple_of(2);
     let mut successors: Vec<_> =
-        available.difference(staying).filter(|_| needs_successor).collect();
+        available.difference(staying).filter(|_| needs_successor(staying)).collect();
     successors.sort_by_key(|node| {
         let same_zone = staying.iter().filter(|voter| zones.get(*voter) == zones.get(*node));
         (same_zone.count(), !learners.contains(*node))
