@@ -16,7 +16,7 @@ use crate::{
     directory::{Listed, Table},
     layout::Shard,
     shards::Inner,
-    survey::Survey,
+    survey::{Closed, Survey},
 };
 
 /// The pause between two surveys while shards move, and otherwise.
@@ -34,6 +34,8 @@ const LEADER_CHECK: Duration = Duration::from_millis(250);
 struct Memory {
     transferred_at: BTreeMap<String, Instant>,
     leaderless_since: BTreeMap<String, Instant>,
+    /// Since when each shard in use has been retired or without its keys.
+    unusable_since: BTreeMap<String, Instant>,
     /// Since when the steps of a group have failed, and the last reason.
     failing: BTreeMap<String, (Instant, String)>,
 }
@@ -86,6 +88,26 @@ impl Inner {
         }
     }
 
+    /// Finds the shards whose stage contradicts the table, because a recovery has kept more of one log than
+    /// of the other. Opens those that have their keys.
+    async fn check_stages(&self, shards: &[Listed<'_>], survey: &Survey, memory: &mut Memory) {
+        let before = std::mem::take(&mut memory.unusable_since);
+        for it in shards.iter().filter(|it| it.layout.is_open) {
+            match survey.shards.get(&it.group).and_then(|led| led.closed) {
+                Some(Closed::Unusable) => {
+                    let since = before.get(&it.group).copied().unwrap_or_else(Instant::now);
+                    memory.unusable_since.insert(it.group.clone(), since);
+                }
+                Some(Closed::Paused(step)) if it.layout.next.is_none() => {
+                    if let Err(error) = self.reopen(it, step).await {
+                        tracing::debug!(group = it.group, %error, "cannot open a shard; retrying");
+                    }
+                }
+                Some(Closed::Paused(_)) | None => {}
+            }
+        }
+    }
+
     /// Takes one step for each shard that needs one. Returns whether any shard is not at rest.
     async fn round(&self, table: &Table, survey: &Survey, memory: &mut Memory) -> bool {
         let shards = table.shards();
@@ -104,6 +126,7 @@ impl Inner {
             let since = before.get(&it.group).copied().unwrap_or_else(Instant::now);
             memory.leaderless_since.insert(it.group.clone(), since);
         }
+        Box::pin(self.check_stages(&shards, survey, memory)).await;
         *self.alarms.lock() = alarms(&shards, survey, memory);
         let moves =
             |it: &Listed<'_>| it.shard.target.is_some() && survey.shards.contains_key(&it.group);
@@ -206,6 +229,18 @@ fn alarms(shards: &[Listed<'_>], survey: &Survey, memory: &Memory) -> Vec<Alarm>
             let text = format!(
                 "{} of {id} has no majority and refuses requests, while other shards work: {remedy}",
                 label(&down)
+            );
+            alarms.push(Alarm::error("shard_unavailable", text));
+        }
+        let is_unusable = |it: &&Listed<'_>| {
+            memory.unusable_since.get(&it.group).is_some_and(|at| at.elapsed() >= UNAVAILABLE_AFTER)
+        };
+        let unusable = Vec::from_iter(store.iter().filter(is_unusable));
+        if !unusable.is_empty() {
+            let text = format!(
+                "{} of {id} does not serve its keys, because a recovery has lost a part of a re-shard: \
+                 remove the store, and restore a backup",
+                label(&unusable)
             );
             alarms.push(Alarm::error("shard_unavailable", text));
         }

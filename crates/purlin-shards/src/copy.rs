@@ -3,7 +3,7 @@
 //! Writes wait only while the last changes are copied. After any error the copy starts again as a new
 //! attempt, and the shards refuse the delayed commands of earlier attempts.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use purlin_consensus::hosted::decode_whole;
@@ -13,9 +13,11 @@ use purlin_coordination::{
     machine::shard::{Batch, Control, Export, Import, Position, Shard, Stage, shard_of},
 };
 use purlin_services::error::Refused;
+use tokio::time::{Instant, sleep};
 
 use crate::{
     Kind, ShardError,
+    directory::Listed,
     layout::{Generation, Layout},
     lifecycle::AT_ONCE,
     shards::Inner,
@@ -25,6 +27,9 @@ use crate::{
 const SOURCES_AT_ONCE: usize = 4;
 /// The rounds after the last key in which the copy may catch up before writes are stopped.
 const CATCH_UP_ROUNDS: usize = 20;
+/// How long the copy waits for the slowest replicas of the new shards, and how often it asks.
+const REPLICAS_WITHIN: Duration = Duration::from_secs(10);
+const REPLICAS_PAUSE: Duration = Duration::from_millis(100);
 /// The steps of one attempt: 0 begins it, 1 freezes the old shards, 2 opens the new ones, 3 gives it up.
 const STEPS: u64 = 4;
 /// A key of `main`, whose value is a decimal number.
@@ -93,7 +98,11 @@ pub(crate) async fn write(
 
 impl Inner {
     /// Fills `next`, and makes it the current generation.
-    pub(crate) async fn fill(&self, seen: &Layout, next: &Generation) -> Result<(), ShardError> {
+    pub(crate) async fn fill(
+        self: &Arc<Self>,
+        seen: &Layout,
+        next: &Generation,
+    ) -> Result<(), ShardError> {
         let is_wanted = |now: &Layout| now.next.as_ref() == Some(next);
         let overtaken =
             || ShardError::Unavailable("another change of the store came first".to_owned());
@@ -133,7 +142,7 @@ impl Inner {
         switched.await.map(drop)
     }
 
-    async fn copy(&self, layout: &Layout, next: &Generation) -> Result<(), ShardError> {
+    async fn copy(self: &Arc<Self>, layout: &Layout, next: &Generation) -> Result<(), ShardError> {
         let Some(current) = &layout.current else {
             self.set_stage(layout, next, Stage::Filling, 0).await?;
             let (step, token) = (Some(layout.attempt * STEPS), self.removed_token().await?.0);
@@ -147,10 +156,21 @@ impl Inner {
         let (targets, step) = (self.coordinators(layout, next)?, Some(layout.attempt * STEPS));
         let mut readers =
             Vec::from_iter(self.coordinators(layout, current)?.into_iter().map(Reader::new));
-        let mut rounds_left = CATCH_UP_ROUNDS;
-        while rounds_left > 0 && !readers.iter().all(|reader| reader.is_complete) {
+        while !readers.iter().all(Reader::has_all_keys) {
             copy_round(&mut readers, &targets, step, None).await?;
-            rounds_left -= usize::from(readers.iter().all(Reader::has_all_keys));
+        }
+        // A recovery may continue from any replica, and must not lose keys that are older than the copy.
+        let (until, mut copied) = (Instant::now() + REPLICAS_WITHIN, BTreeMap::new());
+        while !self.is_replicated(layout.groups(next), &mut copied).await && Instant::now() < until
+        {
+            sleep(REPLICAS_PAUSE).await;
+            copy_round(&mut readers, &targets, step, None).await?;
+        }
+        for _ in 0..CATCH_UP_ROUNDS {
+            copy_round(&mut readers, &targets, step, None).await?;
+            if readers.iter().all(|reader| reader.is_complete) {
+                break;
+            }
         }
         if !purlin_core::sabotage::is_active("copy-without-freeze") {
             self.set_stage(layout, current, Stage::Frozen, 1).await?;
@@ -164,6 +184,35 @@ impl Inner {
         }
         let state = Import { step, revision, token, ..Import::default() };
         write(&targets, Batch { state, ..Batch::default() }, true).await
+    }
+
+    /// Whether all running members of each group have the entries that its leader had at the first call.
+    /// `first` holds that index.
+    async fn is_replicated(
+        self: &Arc<Self>,
+        groups: Vec<String>,
+        first: &mut BTreeMap<String, u64>,
+    ) -> bool {
+        let survey = self.survey(&self.directory().table).await;
+        let logs =
+            groups.into_iter().filter_map(|group| Some((survey.shards.get(&group)?.log?, group)));
+        let behind = logs
+            .map(|((last, everywhere), group)| everywhere < *first.entry(group).or_insert(last));
+        behind.filter(|is_behind| *is_behind).count() == 0
+    }
+
+    /// Opens a shard that a recovery has left closed since `step`, although `seen` has no change under way.
+    pub(crate) async fn reopen(&self, seen: &Listed<'_>, step: u64) -> Result<(), ShardError> {
+        // A re-shard may have begun, and frozen the shard, since the table was read.
+        if self.read(&seen.layout.id).await?.as_ref() != Some(seen.layout) {
+            return Ok(());
+        }
+        tracing::warn!(group = seen.group, "opening a shard that has lost the end of a re-shard");
+        let (index, count) =
+            (u32::try_from(seen.index).unwrap_or(u32::MAX), seen.generation.count());
+        let open = Control::Become(Shard { index, count, stage: Stage::Open, step: step + 1 });
+        let shard = &self.coordinators(seen.layout, seen.generation)?[seen.index];
+        Ok(Box::pin(shard.control(&open)).await?)
     }
 
     /// Returns the last fencing token of all removed stores, and the version of its key.

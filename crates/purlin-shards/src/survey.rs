@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use purlin_cluster::{Member, View};
 use purlin_consensus::{GroupStatus, Raft, Role};
-use purlin_coordination::Coordination;
 use purlin_coordination::catalogue::plan::{Group, Host, HostState, Hosts, Members};
+use purlin_coordination::{Coordination, machine::shard::Stage};
 use purlin_core::{NodeId, NodeName};
 use purlin_net::{
     policy::Action,
@@ -22,6 +22,8 @@ pub(crate) const METHOD: &str = "purlin-shards.survey";
 /// as JSON, so that later releases can add fields.
 const SURVEY: Method<u64, Vec<u8>> = Method::new(METHOD);
 const REPLY_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// A member counts as running if it has replied to its leader within this time.
+const RUNS_WITHIN: Duration = Duration::from_secs(3);
 /// The longest time until a node that did not reply is asked again. It may run an older release.
 const ASK_AGAIN_MAX: Duration = Duration::from_secs(60);
 
@@ -40,6 +42,31 @@ pub(crate) struct Led {
     pub(crate) members: Members,
     /// The number of keys and their bytes, if the shard holds keys.
     pub(crate) size: Option<(u64, u64)>,
+    /// The index of its last entry, and of the last one that all running members have.
+    #[serde(default)]
+    pub(crate) log: Option<(u64, u64)>,
+    /// Set if the shard holds keys, and is not open.
+    #[serde(default)]
+    pub(crate) closed: Option<Closed>,
+}
+
+/// The state of a shard of keys that is not open.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Closed {
+    /// It is being filled or is frozen, since this step.
+    Paused(u64),
+    /// It is retired, or has never been filled.
+    Unusable,
+}
+
+impl Closed {
+    fn of(machine: &Coordination) -> Option<Self> {
+        match machine.shard().map(|it| (it.stage, it.step)) {
+            Some((Stage::Open, _)) => None,
+            Some((Stage::Filling | Stage::Frozen, step)) => Some(Self::Paused(step)),
+            Some((Stage::Retired, _)) | None => Some(Self::Unusable),
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -86,9 +113,15 @@ impl Inner {
 
     fn led(&self, status: GroupStatus) -> Led {
         let group = self.raft.opened::<Coordination>(&status.name);
-        let usage = group.and_then(|group| group.stale(Coordination::usage).ok());
+        let state = group.and_then(|group| group.stale(|it| (it.usage(), Closed::of(it))).ok());
+        let (usage, closed) = state.map(|it| it.value).unzip();
+        let running =
+            status.followers.iter().filter(|it| it.heard.is_some_and(|it| it < RUNS_WITHIN));
+        let lag = running.map(|it| it.lag).max().unwrap_or(0);
+        let log = status.last.map(|last| (last, last.saturating_sub(lag)));
         let (term, members) = (status.term, Members::of(&self.me, status));
-        Led { term, members, size: usage.map(|it| (it.keys as u64, it.kv_bytes)) }
+        let size = usage.map(|it| (it.keys as u64, it.kv_bytes));
+        Led { term, members, size, log, closed: closed.flatten() }
     }
 
     /// Asks the nodes in `table`, which thereby open their shards, and the members that were never asked.

@@ -168,6 +168,13 @@ impl Shard {
 }
 
 impl Coordination {
+    /// Returns the machine's part of its store, if it has been given one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn shard(&self) -> Option<Shard> {
+        self.shard
+    }
+
     pub(crate) fn is_readable(&self) -> bool {
         self.shard.is_none_or(|shard| matches!(shard.stage, Stage::Open | Stage::Frozen))
     }

@@ -7,8 +7,12 @@ use std::collections::BTreeSet;
 use purlin::{
     Node,
     coordination::{
+        Coordinator,
         client::{KvError, LockOptions},
-        machine::{Operation, Txn},
+        machine::{
+            Operation, Txn,
+            shard::{Control, Shard, Stage},
+        },
     },
     core::Outcome,
     events::NewEvent,
@@ -265,4 +269,39 @@ fn more_replicas_than_nodes_are_refused() {
 #[test]
 fn a_copy_that_does_not_stop_writes_at_its_end_is_detected() {
     assert_detected("shards", "copy-without-freeze", "the history is linearizable", 1);
+}
+
+/// Gives one shard a stage that the table does not explain, as a recovery during a re-shard can.
+fn with_stage(stage: Stage) -> World {
+    let mut world = filled(3);
+    let group = status(&mut world, |_| true).shards.swap_remove(0).group;
+    let change = async move |node: Node| {
+        let shard = Coordinator::new(node.raft().unwrap().opened(&group).unwrap());
+        shard
+            .control(&Control::Become(Shard { index: 0, count: 4, stage, step: 41 }))
+            .await
+            .unwrap();
+    };
+    world.on("a1", change).unwrap();
+    world.run_for(secs(10)).unwrap();
+    world
+}
+
+#[test]
+fn a_shard_that_stays_frozen_without_a_reshard_is_opened() {
+    let write = async |node: Node| {
+        let store = node.shards().open("s").await.unwrap();
+        for n in 0..40 {
+            store.put(&format!("k{n:02}"), "").await.unwrap();
+        }
+    };
+    with_stage(Stage::Frozen).on("a1", write).unwrap();
+}
+
+#[test]
+fn a_retired_shard_that_the_table_still_uses_is_an_error() {
+    let mut world = with_stage(Stage::Retired);
+    let alarms = async |node: Node| format!("{:?}", node.host().alarms().await);
+    let all: String = HOSTS[..3].iter().map(|host| world.on(host, alarms).unwrap()).collect();
+    assert!(all.contains("shard 0 of the store s does not serve its keys"), "{all}");
 }
