@@ -166,20 +166,23 @@ fn child_key(child: &ChildInfo) -> ChildKey {
     (child.id.to_string(), number)
 }
 
-/// A start in progress. Its record may still be rolled back.
-struct PendingStart {
+/// The number under which a stop is pending.
+const ANY_START: u32 = u32::MAX;
+
+/// A start or a stop in progress. A start's record may still be rolled back.
+struct Pending {
     all: Arc<Mutex<BTreeSet<ChildKey>>>,
     child: ChildKey,
 }
 
-impl PendingStart {
+impl Pending {
     fn new(all: &Arc<Mutex<BTreeSet<ChildKey>>>, child: &ChildKey) -> Self {
         all.lock().insert(child.clone());
         Self { all: Arc::clone(all), child: child.clone() }
     }
 }
 
-impl Drop for PendingStart {
+impl Drop for Pending {
     fn drop(&mut self) {
         self.all.lock().remove(&self.child);
     }
@@ -192,8 +195,8 @@ struct Model {
     abandoned: Arc<Mutex<BTreeSet<ChildKey>>>,
     /// Children whose start was attempted on a node that had no child with that id.
     tried: Arc<Mutex<BTreeSet<ChildKey>>>,
-    /// Starts in progress.
-    starting: Arc<Mutex<BTreeSet<ChildKey>>>,
+    /// Starts and stops in progress.
+    pending: Arc<Mutex<BTreeSet<ChildKey>>>,
     /// When each start was requested, by start argument.
     begun: BTreeMap<u32, Duration>,
     /// The nodes that listed each child at the previous check.
@@ -240,13 +243,13 @@ impl Model {
     /// Starts a child with `id`, which may be new or used before.
     fn start(&mut self, world: &mut World, host: &str, id: String, number: u32) {
         let (abandoned, tried) = (Arc::clone(&self.abandoned), Arc::clone(&self.tried));
-        let starting = Arc::clone(&self.starting);
+        let all_pending = Arc::clone(&self.pending);
         self.begun.insert(number, world.now());
         world.spawn(host, async move |node| {
             let child = (id, number);
             tried.lock().insert(child.clone());
             // A crash also ends the start, and the record is then not rolled back.
-            let pending = PendingStart::new(&starting, &child);
+            let pending = Pending::new(&all_pending, &child);
             let options = ChildOptions::default();
             let started =
                 supervisor_of(&node).start_child::<NumberSetKind>(&child.0, &number, options).await;
@@ -264,11 +267,15 @@ impl Model {
     }
 
     fn stop(&mut self, world: &mut World, host: &str, id: String) {
-        let abandoned = Arc::clone(&self.abandoned);
+        let (abandoned, tried) = (Arc::clone(&self.abandoned), Arc::clone(&self.tried));
+        let pending = Arc::clone(&self.pending);
         world.spawn(host, async move |node| {
             if let Some(child) = supervisor_of(&node).which(&id) {
                 abandoned.lock().insert(child_key(&child));
+                // A stop names only the id, so it may also end a child that this node has not seen yet.
+                let _pending = Pending::new(&pending, &(id.clone(), ANY_START));
                 drop(supervisor_of(&node).stop_child(&id).await);
+                abandoned.lock().extend(tried.lock().iter().filter(|it| it.0 == id).cloned());
             }
         });
     }
@@ -343,7 +350,11 @@ impl Model {
     /// child with the same id replaced it.
     fn may_vanish(&self, child: &ChildKey) -> bool {
         self.abandoned.lock().contains(child)
-            || self.starting.lock().contains(child)
+            || self
+                .pending
+                .lock()
+                .iter()
+                .any(|it| it.0 == child.0 && [child.1, ANY_START].contains(&it.1))
             || self.is_replaced(child)
     }
 
