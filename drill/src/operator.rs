@@ -177,6 +177,7 @@ impl Drill {
             }
         }
         self.replace_gateways(self.running(), rng).await?;
+        self.resume_tenant(survivor).await?;
         for name in lost {
             self.forget(name).await?;
         }
@@ -244,8 +245,13 @@ impl Drill {
     }
 
     async fn forget(&self, name: Name) -> Done {
-        let forget = async || self.purlin(self.other_than(name), &format!("forget {name}")).await;
-        self.until_ok("forget", async || ok_if(forget().await, "no member")).await
+        let forget = async || {
+            let node = self.other_than(name);
+            // A node that has not joined yet lists no member, which would look like success.
+            self.probe(node).await?;
+            ok_if(self.purlin(node, &format!("forget {name}")).await, "no member")
+        };
+        self.until_ok("forget", forget).await
     }
 
     /// Waits until each member is ready, and `purlin status` exits with 0.

@@ -3074,7 +3074,7 @@ class RebalanceReport(TypedDict):
 class RecoveredGroupReport(TypedDict):
     """What a recovery does with one group."""
     #: `recover`: it continues from the copy on `node`. `empty`, `abandon`: no copy survives, and it starts empty.
-    #: `none`: no copy survives, and it cannot start empty. `discard`:
+    #: `none`: it cannot continue, and `finding` says what to do. `discard`:
     #: it works, and logs from before an earlier recovery are deleted. `wait`: `node` must open it first.
     action: str
     #: Whether the action was performed.

@@ -3176,7 +3176,7 @@ export interface RebalanceReport {
 export interface RecoveredGroupReport {
   /**
    * `recover`: it continues from the copy on `node`. `empty`, `abandon`: no copy survives, and it starts empty.
-   * `none`: no copy survives, and it cannot start empty. `discard`:
+   * `none`: it cannot continue, and `finding` says what to do. `discard`:
    * it works, and logs from before an earlier recovery are deleted. `wait`: `node` must open it first.
    */
   action: string;

@@ -3,7 +3,7 @@
 //! The gateways of a cell form the Raft group [`GROUP`], and its leader is the *active* gateway. It answers
 //! all requests, runs the feeds and performs the cell's duties. The others only vote, so any can take over.
 //!
-//! - `federation`: the second transport, membership and Raft
+//! - `federation`: the second transport, membership and Raft; `founding`: the global group starts only once
 //! - `view`: the copy of the directory, which is also the lease
 //! - `duties`: follows the directory; `requests`, `calls`: answer nodes and other gateways
 //! - `report`: status, alarms, facts and metrics; `stops`: whether this gateway may stop
@@ -11,6 +11,7 @@
 mod calls;
 mod duties;
 mod federation;
+mod founding;
 mod report;
 mod requests;
 mod stops;

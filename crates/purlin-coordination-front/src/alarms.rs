@@ -103,7 +103,7 @@ async fn alarms_of(
         let text = format!(
             "no majority acknowledges a leader{}, so {}: a voter that never started, lost its disk \
              or cannot reach the others does not count; if only this node reports that, it cannot \
-             reach the leader",
+             reach the leader; if most voters have lost their disks, see `purlin recover`",
             Box::pin(missing_voters(node, names[0], group.voters)).await,
             refused_writes(&unconfirmed, coordinates(&unconfirmed))
         );

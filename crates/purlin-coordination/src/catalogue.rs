@@ -49,7 +49,7 @@ use tokio::task::AbortHandle;
 
 use self::{copy::LocalCopy, votes::Votes};
 pub use self::{
-    global::GlobalGroup,
+    global::{GLOBAL, GlobalGroup},
     majority::Majority,
     marks::{Mark, Marks},
     recovery::{Remedy, Step},
@@ -64,6 +64,7 @@ use crate::{
 
 pub(crate) use self::{
     digests::DIGEST_METHOD,
+    global::TOLERANCE_METHOD,
     settings::AUTOPILOT_KEY,
     survey::{RECOVER_METHOD, SURVEY_METHOD},
 };

@@ -2,7 +2,7 @@
 
 use purlin::core::Rng;
 
-use super::Done;
+use super::{Done, ok_if};
 use crate::{
     drill::Drill,
     shop::TENANT,
@@ -22,6 +22,18 @@ impl Drill {
             self.repeat(&line, rng).await?;
         }
         Ok(())
+    }
+
+    /// Fails the tenant over if a recovery has left its home without a usable copy, as the error advises.
+    pub(super) async fn resume_tenant(&self, node: Name) -> Done {
+        let read = async || match self.purlin(node, &format!("cells get {TENANT}/absent")).await {
+            Err(text) if text.contains("purlin cells failover") => {
+                self.purlin(node, &format!("cells failover {TENANT} --yes-lose")).await?;
+                Err(text)
+            }
+            result => ok_if(result, "does not exist"),
+        };
+        if self.has_cells() { self.until_ok("the tenant", read).await } else { Ok(()) }
     }
 
     pub(super) async fn hand_over(&self, rng: &mut Rng) -> Done {

@@ -113,7 +113,9 @@ impl Cells {
         }
         cells.push(home.cell.clone());
         let mut copies = self.copies(tenant, &cells).await;
-        let head = copies.pop().and_then(Result::ok).map(|(copy, _)| copy.head);
+        // After a recovery, the home's copy may end before the start of its epoch.
+        let head =
+            copies.pop().and_then(Result::ok).map(|(copy, _)| copy.head.max(home.start().position));
         let valid = |copy: &Progress| copy.head.min(home.shared_with(copy.epoch));
         let standbys = cells
             .iter()

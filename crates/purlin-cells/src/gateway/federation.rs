@@ -21,6 +21,7 @@ use purlin_consensus::{
     machine::{Destination, EffectKey},
     node::MessageSink,
 };
+use purlin_coordination::catalogue::GLOBAL;
 use purlin_core::{ClusterName, Incarnation, NodeId, NodeName, Outcome};
 use purlin_host::{BoxError, Host};
 use purlin_net::{
@@ -33,7 +34,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::Gateway;
+use super::{Gateway, founding};
 use crate::{
     CellError,
     config::{cell_of, gateway_name},
@@ -41,7 +42,6 @@ use crate::{
     wire::{self, REMOTE, Remote},
 };
 
-pub(super) const GLOBAL: &str = "global";
 /// A gateway's incarnation ends with these bits of its cell's id. The transport can therefore refuse the
 /// gateway of a second cluster with the same name, before it supersedes the first.
 const TAG_BITS: u32 = 20;
@@ -103,6 +103,7 @@ impl Federation {
             rng: fork(),
         };
         let raft = Raft::start(config, dependencies)?;
+        raft.set_registrar(Box::new(founding::Hooks(Arc::downgrade(gateway))));
         let global = raft.group(GLOBAL, &gateway.config.voters).await?;
         host.wan().get_or_init(|| transport);
         Ok(Self { cell_id, rpc, raft, global, preferred: Mutex::default(), events: events.into() })
@@ -250,7 +251,11 @@ fn serve(gateway: &Arc<Gateway>, transport: &Transport, rpc: &Rpc) -> Result<(),
         let admitted = admitting.upgrade().map(|gateway| gateway.view.lock().admit(node));
         admitted.unwrap_or(Ok(())).map_err(|error| error.to_string())
     }));
-    let voting = serving.clone();
+    let (voting, joined) = (serving.clone(), serving.clone());
+    rpc.serve(founding::JOINED, move |_, ()| {
+        let gateway = joined.upgrade().ok_or_else(|| Rejection::here("the node has stopped"));
+        std::future::ready(gateway.map(|it| it.has_joined()))
+    })?;
     rpc.serve(super::stops::VOTE, move |_, ()| {
         let gateway = voting.upgrade().ok_or_else(|| Rejection::here("the node has stopped"));
         async move { Ok(gateway?.vote().await) }

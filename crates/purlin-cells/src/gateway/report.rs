@@ -10,13 +10,13 @@ use purlin_host::{
 };
 use tokio::time::Instant;
 
-use super::{GROUP, Gateway, federation::describe};
+use super::{GROUP, Gateway, federation::describe, view::failover_advice};
 use crate::{
     CellStatus, Status,
     config::cell_of,
     export::CRDT_PREFIX,
     feed::Feeds,
-    state::{cell::BYTES_MAX, directory::Phase},
+    state::{cell::BYTES_MAX, directory::Phase, duty},
     wire::{self, Inspect, PING, Remote},
 };
 
@@ -125,6 +125,7 @@ impl Gateway {
         alarms.extend(of("cell_unreachable", self.unreachable_cells()).filter(|_| has_started));
         alarms.extend(of("export_lag", self.export_problems(&feeds)));
         alarms.extend(of("export_loop", feeds.loops()));
+        alarms.extend(self.stale_homes());
         alarms.extend(of("tenant_change", feeds.delayed_changes()));
         alarms.extend(of("tenant_loss", self.losses()));
         alarms
@@ -149,9 +150,13 @@ impl Gateway {
                 "no gateway is active, because the group {GROUP} has no leader among {names}"
             ));
         } else if self.is_leader() && voters != listed.iter().cloned().collect() {
-            problems.push(format!(
-                "the voters of {GROUP} differ from cells.gateways: run `purlin raft members {GROUP} --voters {names}`"
-            ));
+            let view = self.local.cluster().view();
+            let is_absent = |node: &&NodeName| !view.get(node).is_some_and(|it| it.is_reachable());
+            let advice = match listed.iter().filter(|it| !voters.contains(*it)).find(is_absent) {
+                Some(absent) => format!("start {absent}, or replace it in cells.gateways"),
+                None => format!("run `purlin raft members {GROUP} --voters {names}`"),
+            };
+            problems.push(format!("the voters of {GROUP} differ from cells.gateways: {advice}"));
         }
         problems
     }
@@ -220,6 +225,19 @@ impl Gateway {
             )
         }));
         problems
+    }
+
+    fn stale_homes(&self) -> Vec<Alarm> {
+        let alarms = self.state(|state| {
+            let view = self.view.lock();
+            let stale = view.homes.iter().filter(|(tenant, home)| {
+                duty::needs_failover(&self.config.name, home, state.progress(tenant))
+            });
+            let alarm =
+                |(tenant, _): (&String, _)| Alarm::error("tenant_change", failover_advice(tenant));
+            stale.take(ITEMS_MAX).map(alarm).collect()
+        });
+        alarms.unwrap_or_default()
     }
 
     fn losses(&self) -> Vec<String> {

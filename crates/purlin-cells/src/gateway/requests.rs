@@ -5,11 +5,12 @@ use std::{ops::Bound, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use minicbor::bytes::ByteVec;
+use purlin_coordination::catalogue::GLOBAL;
 use purlin_core::{NodeName, Outcome};
 use purlin_net::RpcContext;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Gateway, WITHIN, federation::GLOBAL};
+use super::{Gateway, WITHIN};
 use crate::{
     CellError, Cells,
     config::{cell_of, parse_gateway},
@@ -119,7 +120,14 @@ impl Gateway {
                 .value
                 .into()),
             Place::AnyVoter => {
-                match timeout_at(deadline, global.long_poll(&encode(&Query::Keys(read)), 0)).await {
+                let query = encode(&Query::Keys(read));
+                // One voter's own state is empty after its disk was replaced, so ask the majority first.
+                if self.is_confirmed()
+                    && let Ok(result) = global.read(&query, WITHIN).await
+                {
+                    return Ok(result.value.into());
+                }
+                match timeout_at(deadline, global.long_poll(&query, 0)).await {
                     Ok(result) => Ok(result?.value.into()),
                     Err(_) => Err(CellError::unavailable("no voter of the global group replies")),
                 }

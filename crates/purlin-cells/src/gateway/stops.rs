@@ -10,13 +10,13 @@ use purlin_consensus::{
     ManageError,
     node::{Replica, VoteState},
 };
-use purlin_coordination::catalogue::{GlobalGroup, Majority, Mark, Survey};
+use purlin_coordination::catalogue::{GLOBAL, GlobalGroup, Majority, Mark, Survey};
 use purlin_core::NodeName;
 use purlin_host::{BoxFuture, Objection};
 use purlin_net::{CallError, Method};
 use tokio::time::timeout;
 
-use super::{Gateway, federation::GLOBAL};
+use super::Gateway;
 use crate::config::gateway_name;
 
 /// Returns a gateway's log of the global group, and whether that gateway is about to stop.
@@ -74,6 +74,25 @@ impl Gateway {
         Some((me, survey.majorities(&earlier).pop()?, stopping))
     }
 
+    /// Whether the global group has no majority of intact logs.
+    async fn is_global_lost(&self) -> bool {
+        let Ok(federation) = self.federation() else { return false };
+        let (view, voters) = (federation.rpc.cluster().view(), self.voters());
+        let is_other = |voter: &&NodeName| {
+            **voter != view.me.name && view.get(voter).is_some_and(|it| it.is_reachable())
+        };
+        let others = voters.iter().filter(is_other).cloned().collect();
+        let replies = federation.rpc.call_each(others, VOTE, &(), PROBE_WITHIN).await;
+        let logs = replies.into_iter().filter_map(|(_, reply)| reply.ok()?.0);
+        let (blank, intact): (Vec<_>, Vec<_>) = logs
+            .chain(self.global_replica())
+            .filter(|it| it.is_open)
+            .partition(|it| it.last.is_none());
+        // A gateway with a new disk may know only the first voters.
+        let mut listed = intact.iter().flat_map(|it| it.voters.iter().flatten());
+        blank.len() * 2 >= voters.len() && listed.all(|(voter, ..)| voters.contains(voter))
+    }
+
     /// Objects if the global group has a majority only with this gateway. A sole voter may drain.
     #[purlin_macros::compiled_once]
     pub(crate) async fn may_drain(&self) -> Result<(), Objection> {
@@ -97,19 +116,33 @@ impl GlobalGroup for Gateway {
         })
     }
 
+    fn tolerance(&self) -> BoxFuture<'_, (bool, Option<usize>)> {
+        Box::pin(async {
+            if !self.has_joined() {
+                return (true, None);
+            } else if self.check_founding(self.config.round_trip_max * 5).await.is_err() {
+                return (false, None);
+            }
+            let tolerates = |global: Majority| global.tolerates(&BTreeSet::new()).unwrap_or(0);
+            (true, self.survey().await.map(|(_, global, _)| tolerates(global)))
+        })
+    }
+
     fn lacks_vote(&self) -> BoxFuture<'_, bool> {
         Box::pin(async {
             let (me, voters) =
                 (gateway_name(&self.config.name, self.group.node().as_str()), self.voters());
-            // Before the founding no voter has a log, and a cell must not wait for the others.
-            let has_joined = self.state(|state| state.federation != 0).unwrap_or(false);
             let votes = self.global_replica().is_some_and(|it| it.votes && it.voters.len() == 1);
-            if !has_joined || votes || !me.is_ok_and(|me| voters.contains(&me)) {
+            // Before the founding no voter has a log, and a cell must not wait for the others.
+            if !self.has_joined() || votes || !me.is_ok_and(|me| voters.contains(&me)) {
                 return false;
             }
             let Ok(federation) = self.federation() else { return true };
-            let states = federation.raft.restore_votes(&[GLOBAL.to_owned()], PROBE_WITHIN).await;
-            states != [VoteState::NoMember]
+            let groups = [GLOBAL.to_owned()];
+            let restored = federation.raft.restore_votes(&groups, PROBE_WITHIN);
+            let (states, is_lost) = tokio::join!(restored, Box::pin(self.is_global_lost()));
+            // A lost group is an alarm, so that the cell's other services stay in use.
+            states != [VoteState::NoMember] && !(is_lost && states == [VoteState::Unknown])
         })
     }
 

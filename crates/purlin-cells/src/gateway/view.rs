@@ -15,6 +15,7 @@ use crate::{
     state::{
         Epoch, cell,
         directory::{Assignment, CellRecord, Changes, Command, Phase, Query, name_taken},
+        duty,
     },
     wire,
 };
@@ -70,6 +71,13 @@ impl View {
 pub(super) struct Lease {
     pub(super) epoch: Epoch,
     pub(super) until: Instant,
+}
+
+pub(super) fn failover_advice(tenant: &str) -> String {
+    format!(
+        "the tenant {tenant} is unavailable, because its home has a stale copy, from before its last move: \
+         continue from a standby with `purlin cells failover {tenant}`"
+    )
 }
 
 impl Gateway {
@@ -200,11 +208,15 @@ impl Gateway {
     }
 
     pub(super) fn lease(&self, tenant: &str) -> Result<Lease, CellError> {
+        let copy = self.state(|state| state.progress(tenant))?;
         let (view, me) = (self.view.lock(), &self.config.name);
         let why = match view.homes.get(tenant).filter(|home| home.cell == *me && view.is_registered)
         {
             None => "is not its home",
             Some(_) if !view.is_continuous => "has just started",
+            Some(home) if duty::needs_failover(me, home, copy) => {
+                return Err(CellError::Unavailable(failover_advice(tenant)));
+            }
             Some(home) if home.phase() == Some(Phase::Failover) => {
                 "has lost its lease in a failover"
             }

@@ -5,6 +5,7 @@
 //! | the cell | phase | its copy | duty |
 //! |---|---|---|---|
 //! | has no part in the tenant | any | has data | drop it |
+//! | is the home | none, catch-up, handover | from before the epoch | wait for a failover |
 //! | is the home | any | behind | own the epoch |
 //! | is the home | none, catch-up | closed | report an abort, which leads to a new epoch |
 //! | is the target | catch-up | following, with all writes | report that it is ready |
@@ -58,7 +59,10 @@ pub(crate) fn next(situation: Situation<'_>) -> Option<Duty> {
         return has_data.then(|| Duty::Step(Step::Drop(Base::of(copy, home))));
     }
     let Start { epoch, position, .. } = home.start();
-    if home.cell == cell && !copy.has_owned(epoch) {
+    if needs_failover(cell, home, copy) {
+        return Some(Duty::Wait);
+    }
+    if home.cell == cell && !copy.has_owned(epoch) && !lacks_start(home, copy) {
         return Some(Duty::Step(Step::Own(epoch, position)));
     }
     if home.cell == cell
@@ -70,6 +74,19 @@ pub(crate) fn next(situation: Situation<'_>) -> Option<Duty> {
     let (target, phase) = home.change.as_ref()?;
     let (is_home, is_target) = (home.cell == cell, target == cell);
     (is_home || is_target).then(|| of_change(situation, home, *phase, is_target))
+}
+
+/// Whether the home `cell` can never serve its epoch. An operator must then choose the copy that continues,
+/// because a standby may have everything.
+pub(crate) fn needs_failover(cell: &str, home: &Assignment, copy: Progress) -> bool {
+    let is_resolving = matches!(home.phase(), Some(Phase::Failover | Phase::Removal));
+    home.cell == cell && !is_resolving && lacks_start(home, copy)
+}
+
+/// Whether a recovery or an old disk has taken the home's `copy` back to before its epoch.
+fn lacks_start(home: &Assignment, copy: Progress) -> bool {
+    let Start { epoch, position, .. } = home.start();
+    copy.has_closed(epoch) && !copy.has_owned(epoch) && copy.head != position
 }
 
 /// Ends the epoch of a home whose disks may be old. A standby with later writes then reports them as lost.

@@ -114,6 +114,26 @@ impl Federation {
     }
 }
 
+#[test]
+fn a_home_with_a_copy_from_before_its_epoch_continues_only_after_a_failover() {
+    for (target, keys) in [("c", 1), ("b", 0)] {
+        let mut federation = Federation::new();
+        federation.write("a", "x", Some("1")).unwrap();
+        ["b", "c"].into_iter().for_each(|cell| federation.ship(cell));
+        federation.fail_over("b");
+        federation.ship("c");
+        // A recovery takes `b` back to before it received the tenant.
+        federation.cells.insert("b", CellState::default());
+        let steps = duty::end_epoch(&federation.home()).map(|step| ("t".to_owned(), step));
+        federation.run("b", Command::Steps(0, steps.into())).unwrap();
+        federation.work("b", LEASE);
+        assert!(duty::needs_failover("b", &federation.home(), federation.cells["b"].progress("t")));
+        federation.fail_over(target);
+        assert_eq!(federation.cells[target].progress("t").head, keys);
+        federation.write(target, "y", Some("2")).unwrap();
+    }
+}
+
 fn violations(machine: &impl Machine) -> Vec<String> {
     Violations::of(|found| machine.find_violations(found))
 }

@@ -5,6 +5,7 @@ use std::{
     fs,
     io::{BufRead as _, BufReader, Write as _},
     net::TcpStream,
+    process::Stdio,
     time::{SystemTime, UNIX_EPOCH},
 };
 
@@ -122,6 +123,24 @@ fn the_autopilot_gives_the_votes_of_a_dead_node_to_another() {
 }
 
 #[test]
+fn a_removal_waits_for_a_successor_that_is_restarting() {
+    let mut cluster = filled(4);
+    wait_for(&cluster, 1, "raft members main --voters n1,n2,n3", 0, "");
+    cluster.signal(4, Signal::SIGKILL);
+    wait_for(&cluster, 1, "members", 0, "down");
+    let token = cluster.dir().join("admin.token");
+    let line = ["drain", "n3", "--remove", "--token-file", token.to_str().unwrap()];
+    let mut removal = cluster.at(1, &line);
+    let mut removal = removal.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut notes = BufReader::new(removal.stderr.take().unwrap()).lines();
+    assert!(notes.any(|line| line.unwrap().contains("removing n3")));
+    cluster.start_node(4);
+    let printed = String::from_utf8(removal.wait_with_output().unwrap().stdout).unwrap();
+    assert!(printed.contains("voters of group main: n1, n2, n4"), "{printed}");
+    assert!(printed.lines().all(|line| !line.ends_with(": n1, n2")), "{printed}");
+}
+
+#[test]
 fn one_command_recovers_all_groups_and_no_fencing_token_repeats() {
     let mut cluster = filled(3);
     let token = |cluster: &Cluster| {
@@ -182,6 +201,21 @@ fn main_does_not_start_empty_beside_a_node_that_knows_it() {
     wait_for(&cluster, 1, "recover", 1, "starts EMPTY on n1");
     wait_for(&cluster, 1, "recover --yes-lose", 0, "");
     wait_for(&cluster, 1, "kv put a one", 0, "");
+}
+
+#[test]
+fn main_does_not_start_empty_on_voters_that_have_met_the_last_intact_one() {
+    let mut cluster = Cluster::start(3);
+    wait_for(&cluster, 1, "kv put a one", 0, "");
+    wait_until_ready(&cluster, 1);
+    [2, 3].into_iter().for_each(|node| wipe(&cluster, node));
+    [2, 3].into_iter().for_each(|node| cluster.start_node(node));
+    let knows = || cluster.dir().join("n2/data/catalogue").exists().then_some(());
+    wait_until_or("n2 knows that main existed", TIMEOUT, knows, || cluster.logs());
+    wipe(&cluster, 1);
+    wait_for(&cluster, 2, "recover --yes-lose", 1, "no reply from n1");
+    cluster.start_node(1);
+    wait_for(&cluster, 1, "status", 1, "group main existed");
 }
 
 #[test]

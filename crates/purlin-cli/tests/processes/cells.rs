@@ -38,6 +38,20 @@ fn a_tenant_is_handed_over_and_then_failed_over_when_its_region_is_killed() {
 }
 
 #[test]
+fn recover_and_status_report_a_global_group_without_a_majority() {
+    let user = Sandbox::new();
+    let _up = three_cells(&user);
+    user.expect_exit(0, "cells home acme eu");
+    user.expect_exit(0, "recover");
+    for node in ["us/n2", "ap/n3"] {
+        let pid = std::fs::read_to_string(user.path(&format!("up/{node}/pid"))).unwrap();
+        kill(Pid::from_raw(pid.trim().parse().unwrap()), Signal::SIGKILL).unwrap();
+    }
+    user.wait_for_output("autopilot status", "group global has no caught-up majority");
+    assert!(user.expect_exit(3, "recover --yes-lose").contains("1 of 1 group"));
+}
+
+#[test]
 fn a_backup_brings_tenants_global_keys_and_counters_into_a_new_federation() {
     let (old, new) = (Sandbox::new(), Sandbox::new());
     let (up, file) = (three_cells(&old), old.path("eu.purlin"));

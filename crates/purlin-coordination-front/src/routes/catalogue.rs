@@ -13,7 +13,7 @@ use purlin_api::raft::{
 use purlin_cluster::swim::State as MemberState;
 use purlin_coordination::{
     CoordinationCapability,
-    catalogue::{Autopilot, Catalogue, MAIN, Remedy, Step, Survey},
+    catalogue::{Autopilot, Catalogue, GLOBAL, MAIN, Remedy, Step, Survey},
 };
 use purlin_core::{Advice, NodeName, Outcome};
 use purlin_handler::{
@@ -86,6 +86,8 @@ async fn autopilot(State(context): State<Context>) -> Result<Json<AutopilotRepor
         .majorities(&BTreeSet::new())
         .into_iter()
         .map(|it| (it.tolerates(&BTreeSet::new()), it.group));
+    let global = catalogue.global_tolerance(&survey).await;
+    let groups = groups.chain(global.map(|tolerates| (tolerates, GLOBAL.to_owned())));
     let weakest = groups.min_by_key(|(tolerates, group)| (*tolerates, group != MAIN));
     let (tolerates, weakest_group) = weakest.unzip();
     let settings = catalogue.autopilot();
@@ -156,7 +158,8 @@ async fn recover(
     let steps = Box::pin(steps_of(&context, &catalogue, &survey)).await;
     check_lost(context.host(), &survey, &steps, &lost)?;
     if !request.yes_lose {
-        let groups = steps.iter().map(|step| report(step, &survey)).collect();
+        let global = global_report(&catalogue, &survey).await;
+        let groups = steps.iter().map(|step| report(step, &survey)).chain(global).collect();
         return Ok(Json(build!(RecoveryReport { groups })));
     }
     // A caller that disconnects must not stop it between two steps.
@@ -231,7 +234,17 @@ async fn recover_all(
         tokio::time::sleep(ROUND_PAUSE).await;
         survey = catalogue.complete_survey().await;
     }
-    reports.into_values().collect()
+    let global = global_report(&catalogue, &survey).await;
+    reports.into_values().chain(global).collect()
+}
+
+/// Reports the global group if this cell reaches no majority of it. Decision 23 says why it is not recovered.
+async fn global_report(catalogue: &Catalogue, survey: &Survey) -> Option<RecoveredGroupReport> {
+    let is_lost = catalogue.global_tolerance(survey).await == Some(None);
+    let (group, action) = (GLOBAL.to_owned(), "none".to_owned());
+    let finding = "this cell reaches no majority of the global group, which cannot continue from one copy: start \
+                   its voters; if their disks are gone, back the cells up and restore them into new cells";
+    is_lost.then(|| build!(RecoveredGroupReport { group, action, finding: finding.to_owned() }))
 }
 
 fn report(step: &Step, survey: &Survey) -> RecoveredGroupReport {
@@ -263,8 +276,10 @@ fn check_lost(
             "{older} is starting, or runs an earlier release or no Raft: upgrade it, or use `purlin raft recover GROUP`"
         ));
     }
-    let members =
-        view.members.iter().filter(|it| it.state != MemberState::Left && !recovered.is_empty());
+    // If no log and no record names the voters, a node that has left may be one.
+    let lacks_voters = recovered.iter().any(|step| step.voters.is_empty());
+    let may_have_copy = |state| lacks_voters || state != MemberState::Left;
+    let members = view.members.iter().filter(|it| may_have_copy(it.state) && !recovered.is_empty());
     let mut silent: BTreeSet<_> = members.map(|it| it.name()).chain(voters).collect();
     silent.retain(|it| !survey.replicas.contains_key(*it) && !survey.without_method.contains(*it));
     if silent.iter().any(|it| !lost.contains(*it)) {
@@ -326,7 +341,7 @@ fn describe<'a>(step: &'a Step, survey: &Survey) -> (&'static str, Option<&'a No
             ("abandon", None, "no copy survives: it starts EMPTY at its next use".to_owned())
         }
         Remedy::Impossible if step.group.starts_with(Shards::GROUP_PREFIX) => {
-            let text = "no copy survives: run `purlin shards remove STORE --yes-lose`, and restore a backup";
+            let text = "no copy survives: find its store with `purlin shards ls`, remove that with `purlin shards remove`, and restore a backup";
             ("none", None, text.to_owned())
         }
         Remedy::Impossible => {

@@ -1,7 +1,7 @@
 //! This node's copy of the catalogue, and its file. Format 1.
 //!
 //! The first line is the format. Each further line has a key's revision, the key and its value. The
-//! file exists once this node has read the catalogue, so it also proves that `main` was founded.
+//! file exists once this node has read the catalogue or met a node that has, so it proves that `main` was founded.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -18,7 +18,7 @@ pub(super) type Entries = BTreeMap<String, (u64, String)>;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct LocalCopy {
-    /// Whether this node has ever read the catalogue.
+    /// Whether this node has the file.
     pub(super) exists: bool,
     pub(super) entries: Entries,
     /// The records among the entries, by the name of their group.

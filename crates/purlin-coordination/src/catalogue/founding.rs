@@ -21,7 +21,9 @@ use purlin_host::{Alarm, BoxError, BoxFuture, DataDir};
 use tokio::time::sleep;
 
 use super::{
-    Catalogue, Inner, MAIN, RECOVERED_KEY, VERSION_KEY, Wanted, Write, put,
+    Catalogue, Inner, MAIN, RECOVERED_KEY, VERSION_KEY, Wanted, Write,
+    copy::{Entries, LocalCopy},
+    put,
     record::{self, Record},
     settings::wanted_key,
 };
@@ -131,6 +133,17 @@ impl Catalogue {
         !is_lost
     }
 
+    /// Stores an empty copy of the catalogue if another node has one. An empty voter cannot read `main`
+    /// without a majority, and the file records that `main` existed, even if the other node loses its disk.
+    async fn remember_main(&self) {
+        if Box::pin(self.survey_of(None, vec![MAIN.to_owned()])).await.has_copy {
+            let _turn = self.0.refreshing.lock().await;
+            if !self.copy().exists {
+                self.replace_copy(LocalCopy::new(Entries::new(), &[])).await;
+            }
+        }
+    }
+
     async fn record_founding(
         &self,
         group: &str,
@@ -171,6 +184,9 @@ impl Catalogue {
                 transport.set_established(false);
                 continue;
             };
+            if replica.last.is_none() && !self.copy().exists {
+                self.remember_main().await;
+            }
             let has_first_members = replica.recoveries == 0 && replica.members_index == Some(0);
             let works =
                 status.leader.is_some() && matches!(status.role, Role::Leader | Role::Follower);

@@ -1,17 +1,34 @@
-//! The global group of a federation. It has no record, so each gateway answers for it.
+//! The global group of a federation. `main` has no record of it, so each gateway answers for it.
 
-use std::sync::{Arc, Weak};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use purlin_consensus::ManageError;
 use purlin_core::NodeName;
-use purlin_host::BoxFuture;
+use purlin_host::{BoxFuture, GroupMembers};
+use purlin_net::rpc::Method;
 
-use super::Catalogue;
+use super::{Catalogue, Survey};
+
+/// The name of the group.
+pub const GLOBAL: &str = "global";
+
+pub(crate) const TOLERANCE_METHOD: &str = "purlin-catalogue.global";
+/// See [`GlobalGroup::tolerance`].
+pub(super) const TOLERANCE: Method<(), (bool, Option<usize>)> = Method::new(TOLERANCE_METHOD);
+/// A gateway first asks the gateways of other cells.
+const TOLERANCE_WITHIN: Duration = Duration::from_secs(5);
 
 /// What a gateway knows about the global group.
 pub trait GlobalGroup: Send + Sync {
     /// Explains why the group would have no caught-up majority without this node.
     fn need(&self) -> BoxFuture<'_, Option<String>>;
+
+    /// Returns whether this gateway reaches a majority of the group, and, if it is a voter, how many voters
+    /// may fail. A cell that has not joined its federation yet lacks no majority.
+    fn tolerance(&self) -> BoxFuture<'_, (bool, Option<usize>)>;
 
     /// Whether the group counts on a log that this node has lost.
     fn lacks_vote(&self) -> BoxFuture<'_, bool>;
@@ -30,5 +47,28 @@ impl Catalogue {
     #[must_use]
     pub fn global(&self) -> Option<Arc<dyn GlobalGroup>> {
         self.0.global.get()?.upgrade()
+    }
+
+    pub(super) async fn own_global_tolerance(&self) -> Option<(bool, Option<usize>)> {
+        Some(self.global()?.tolerance().await)
+    }
+
+    /// Returns how many of this cell's voters in the global group may fail, as `Majority::tolerates` does.
+    /// `None` if all may, or if the cluster is no cell.
+    #[purlin_macros::compiled_once]
+    pub async fn global_tolerance(&self, survey: &Survey) -> Option<Option<usize>> {
+        let is_of_gateways = |group: &String| self.owner(group) == Some(GroupMembers::Operator);
+        let gateways =
+            survey.replicas.iter().filter(|(_, groups)| groups.keys().any(is_of_gateways));
+        let others =
+            gateways.map(|(name, _)| name).filter(|it| **it != self.0.me).cloned().collect();
+        let others = self.0.rpc.call_each(others, TOLERANCE, &(), TOLERANCE_WITHIN);
+        let (own, others) = tokio::join!(self.own_global_tolerance(), others);
+        let replies = Vec::from_iter(others.into_iter().filter_map(|(_, it)| it.ok()).chain(own));
+        if !replies.is_empty() && replies.iter().all(|(has_majority, _)| !has_majority) {
+            return Some(None);
+        }
+        let voters = Vec::from_iter(replies.into_iter().filter_map(|(_, tolerates)| tolerates));
+        voters.iter().copied().min().filter(|tolerates| *tolerates < voters.len()).map(Some)
     }
 }

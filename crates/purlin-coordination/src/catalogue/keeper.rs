@@ -81,9 +81,7 @@ impl Catalogue {
             let missing = old.missing_from(&new);
             if missing.is_empty() {
                 Box::pin(self.exclude_replaced(&old, &new)).await;
-                // After a failure, the next change writes the file again.
-                DataDir::store_if_open(&self.0.data, copy::FILE, new.encode()).await;
-                self.0.copy.send_replace(Arc::new(new));
+                self.replace_copy(new).await;
                 return Ok(());
             }
             tracing::warn!(
@@ -92,6 +90,12 @@ impl Catalogue {
             );
             self.write(missing).await?;
         }
+    }
+
+    pub(super) async fn replace_copy(&self, new: LocalCopy) {
+        // After a failure, the next change writes the file again.
+        DataDir::store_if_open(&self.0.data, copy::FILE, new.encode()).await;
+        self.0.copy.send_replace(Arc::new(new));
     }
 
     /// Stops the logs of groups that continued without this node while it counted as lost. They may have

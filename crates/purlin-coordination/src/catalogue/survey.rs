@@ -12,7 +12,7 @@ use purlin_core::{NodeName, Outcome};
 use purlin_net::rpc::{CallError, Method, Rejection, ServeError};
 use tokio::time::timeout;
 
-use super::{Catalogue, MAIN, digests, record::Record};
+use super::{Catalogue, MAIN, digests, global, record::Record};
 
 /// The transport has fixed grants for all names under `raft.` and `purlin.`.
 pub(crate) const SURVEY_METHOD: &str = "purlin-catalogue.survey";
@@ -86,6 +86,14 @@ impl Catalogue {
         self.0.rpc.serve(digests::DIGEST, move |_, group| {
             let reply = |it: Self| (digests::RELEASE.to_owned(), it.0.raft.last_digest(&group));
             std::future::ready(compared().map(reply))
+        })?;
+        let asked = upgrade.clone();
+        self.0.rpc.serve(global::TOLERANCE, move |_, ()| {
+            let catalogue = asked();
+            async move {
+                let tolerance = catalogue?.own_global_tolerance().await;
+                tolerance.ok_or_else(|| Rejection::new("this node is no gateway"))
+            }
         })?;
         self.0.rpc.serve(SURVEY, move |_, groups| {
             std::future::ready(surveyed().map(|it| it.report(groups)))

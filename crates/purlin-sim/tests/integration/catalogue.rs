@@ -18,7 +18,7 @@ use purlin::{
     core::NodeName,
     tables::{Definition, Json},
 };
-use purlin_sim::{World, condition::members, secs};
+use purlin_sim::{World, condition::members, ms, secs};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -267,4 +267,29 @@ fn a_follower_that_has_lost_its_link_to_the_leader_does_not_count_for_a_stop() {
     assert!(!world.on(others[0], needs_third).unwrap());
     world.cut_streams(leader.as_str(), others[1]).run_for(secs(20)).unwrap();
     assert!(world.on(others[0], needs_third).unwrap());
+}
+
+#[test]
+fn a_new_group_forms_although_its_first_founder_loses_its_disk_after_asking_for_votes() {
+    let mut world = World::builder(1).latency(ms(20), ms(20)).build();
+    for name in NAMES {
+        world.start_with(name, |node| node.raft_voters(NAMES)).unwrap();
+    }
+    let open = async |node: Node| {
+        node.raft().unwrap().group::<InMemory<false>>("own", &names("a b c")).await.unwrap()
+    };
+    world.run_for(secs(5)).unwrap();
+    NAMES.into_iter().for_each(|name| drop(world.on(name, open).unwrap()));
+    let status = |world: &World| world.at("b", |it| it.raft().unwrap().status_of("own")).flatten();
+    for _ in 0..1_000 {
+        if status(&world).is_some_and(|it| it.term > 0) {
+            break;
+        }
+        world.run_for(ms(5)).unwrap();
+    }
+    world.crash("a").lose_disk("a").run_for(secs(1)).unwrap();
+    assert_eq!(status(&world).map(|it| (it.term, it.last)), Some((1, None)), "b has only a vote");
+    world.restart("a").unwrap();
+    let send = async move |node| open(node).await.command(&false, secs(20)).await.map(drop);
+    world.on("a", send).unwrap().unwrap();
 }

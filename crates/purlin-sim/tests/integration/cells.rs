@@ -315,19 +315,42 @@ fn a_gateway_with_an_empty_disk_is_ready_only_when_it_has_its_global_vote_again(
     assert_eq!(world.on("a1", reason).unwrap(), None);
 }
 
+/// Writes a global key, and then replaces the disks of all global voters.
+fn lose_global_logs(world: &mut World) {
+    on(world, "a1", async |node| node.cells().global().put("owner", "alice").await);
+    HOSTS.into_iter().for_each(|host| _ = world.crash(host).lose_disk(host));
+    HOSTS.into_iter().for_each(|host| _ = world.restart(host).unwrap());
+}
+
 #[test]
-fn a_cell_refuses_the_keys_of_a_global_group_that_was_founded_again() {
+fn the_global_group_does_not_start_empty_while_a_cell_belongs_to_it() {
     let mut world = federation(&["a1", "a2", "a3"]);
-    on(&mut world, "a2", async |node| node.cells().global().put("owner", "alice").await);
-    for host in HOSTS {
-        world.crash(host).lose_disk(host);
-    }
-    for host in HOSTS {
-        world.restart(host).unwrap();
-    }
+    lose_global_logs(&mut world);
     wait(&mut world, secs(60));
     let put = async |node: Node| node.cells().global().put("owner", "bob").await;
-    assert_eq!(world.on("a2", put).unwrap().unwrap_err().outcome(), Outcome::NotDone);
+    assert_eq!(world.on("b1", put).unwrap().unwrap_err().outcome(), Outcome::NotDone);
+    assert!(alarms(&mut world, "a1").contains("does not start empty"));
+    let state = async |node: Node| {
+        let catalogue = catalogue(&node);
+        (catalogue.unready_reason().await, catalogue.global().unwrap().tolerance().await)
+    };
+    assert_eq!(world.on("a1", state).unwrap(), (None, (false, None)));
+}
+
+#[test]
+fn a_cell_refuses_the_keys_of_a_global_group_that_was_founded_again() {
+    let mut world = federation(&["a1"]);
+    world
+        .start_cell("d", &["d1"], VOTERS, configure)
+        .unwrap()
+        .run_for(secs(15))
+        .unwrap()
+        .crash("d1");
+    lose_global_logs(&mut world);
+    world.run_for(secs(30)).unwrap().restart("d1").unwrap().run_for(secs(30)).unwrap();
+    let put = async |node: Node| node.cells().global().put("owner", "bob").await;
+    assert_eq!(world.on("d1", put).unwrap().unwrap_err().outcome(), Outcome::NotDone);
+    assert!(alarms(&mut world, "d1").contains("was founded again"));
 }
 
 #[test]
