@@ -5,7 +5,7 @@
 //!
 //! - `record`, `copy`: the stored formats; `keeper`: keeps the copy and the records current
 //! - `founding`: no group starts empty while a record of it exists
-//! - `votes`: which of this node's votes are not restored, for readiness
+//! - `votes`: which of this node's votes are not restored, for readiness; `growth`: which it is about to get
 //! - `survey`: asks the members for their logs; `majority` and `recovery` draw pure conclusions from it
 //! - `marks`: nodes that are about to stop or are being removed; `settings`: what the autopilot wants
 //! - [`plan`]: where replicas belong; `autopilot`: moves them
@@ -17,6 +17,7 @@ mod copy;
 mod digests;
 mod founding;
 mod global;
+mod growth;
 mod keeper;
 mod majority;
 mod marks;
@@ -104,6 +105,7 @@ struct Inner {
     is_set_aside: AtomicBool,
     drain_intents: Arc<AtomicUsize>,
     openers: Mutex<Vec<votes::Opener>>,
+    shard_size: OnceLock<growth::ShardSize>,
     /// What a recovered group applies first, by the name of its machine.
     raises: Mutex<BTreeMap<&'static str, founding::Raise>>,
     /// Each group in which this node's state differs, with the index and the other members.
@@ -154,6 +156,7 @@ impl Catalogue {
             is_set_aside: AtomicBool::new(false),
             drain_intents: Arc::default(),
             openers: Mutex::default(),
+            shard_size: OnceLock::new(),
             raises: Mutex::default(),
             diverged: Mutex::default(),
             global: OnceLock::new(),

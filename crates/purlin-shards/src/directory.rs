@@ -249,6 +249,21 @@ impl Inner {
         table.revision == 0 || table.has_group(group)
     }
 
+    /// Returns the number of voters that the shard `group` should have, if this node may be given a replica.
+    /// Returns `usize::MAX` until the table is known.
+    pub(crate) fn wanted_size(&self, group: &str) -> Option<usize> {
+        (self.is_host && self.will_open(group)).then_some(())?;
+        let table = self.table.borrow();
+        let index = group.rsplit('.').next()?.parse().ok()?;
+        let is_in = |it: &&Arc<Layout>| {
+            it.usable().is_some_and(|used| it.id.group(used.number, index) == group)
+        };
+        match table.revision {
+            0 => Some(usize::MAX),
+            _ => table.layouts.values().find(is_in).map(|it| it.replicas),
+        }
+    }
+
     pub(crate) fn directory(&self) -> Arc<Directory> {
         Arc::clone(&self.directory.borrow())
     }

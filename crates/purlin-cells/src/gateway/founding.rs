@@ -5,7 +5,6 @@
 
 use std::{collections::BTreeMap, sync::Weak};
 
-use bytes::Bytes;
 use purlin_cluster::MemberCallError;
 use purlin_consensus::node::Registrar;
 use purlin_core::NodeName;
@@ -29,11 +28,6 @@ impl Registrar for Hooks {
                 None => false,
             }
         })
-    }
-
-    /// The global group is never recovered. Decision 23 gives the reason.
-    fn after_recovery(&self, _: &str, _: &str) -> Vec<Bytes> {
-        Vec::new()
     }
 }
 

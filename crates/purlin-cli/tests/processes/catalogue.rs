@@ -185,6 +185,49 @@ fn one_command_recovers_all_groups_and_no_fencing_token_repeats() {
     }
 }
 
+/// Stops n1 and n2, deletes their disks, and recovers all groups on n3.
+fn recovered_on_n3(cluster: Cluster) -> Cluster {
+    wait_for(&cluster, 3, "safe-to-stop n1", 0, "");
+    wait_for(&cluster, 3, "kv get a", 0, "one");
+    [1, 2].into_iter().for_each(|node| wipe(&cluster, node));
+    wait_for(&cluster, 3, "recover --lost n1,n2 --yes-lose", 0, "");
+    cluster
+}
+
+#[test]
+fn after_a_recovery_a_new_node_is_ready_only_when_it_has_its_votes() {
+    let cluster = filled(3);
+    assert_has_all_data(&cluster, 3);
+    let mut cluster = recovered_on_n3(cluster);
+    wait_for(&cluster, 3, "autopilot on --dead-after 2s", 0, "");
+    [1, 2].into_iter().for_each(|node| cluster.start_node(node));
+    [1, 2].into_iter().for_each(|node| wait_until_ready(&cluster, node));
+    wipe(&cluster, 3);
+    assert_has_all_data(&cluster, 1);
+}
+
+#[test]
+fn a_group_starts_empty_on_a_node_that_its_lost_leader_had_refused() {
+    let cluster = Cluster::start(3);
+    for line in ["kv put a one", "eventstore append order-7 Placed {}"] {
+        wait_for(&cluster, 1, line, 0, "");
+    }
+    let mut cluster = recovered_on_n3(cluster);
+    [1, 2].into_iter().for_each(|node| cluster.start_node(node));
+    wait_for(&cluster, 1, "kv get a", 0, "one");
+    wait_for(&cluster, 1, "eventstore read", 0, "Placed");
+    let copy = || fs::read_to_string(cluster.dir().join("n1/data/catalogue")).ok();
+    let knows = || copy().filter(|it| it.contains("purlin.events"));
+    wait_until_or("n1 has read the catalogue", TIMEOUT, knows, || cluster.logs());
+    wipe(&cluster, 3);
+    cluster.start_node(3);
+    wait_for(&cluster, 1, "recover --yes-lose", 0, "");
+    wait_for(&cluster, 1, "eventstore append order-8 Paid {}", 0, "");
+    cluster.signal(1, Signal::SIGKILL);
+    cluster.start_node(1);
+    wait_for(&cluster, 1, "eventstore read", 0, "Paid");
+}
+
 #[test]
 fn main_does_not_start_empty_beside_a_node_that_knows_it() {
     let mut cluster = Cluster::start(2);

@@ -15,7 +15,7 @@
 //! # Source
 //! Ongaro 2014 §4 (a configuration is in force once it is appended).
 
-use std::{collections::BTreeMap, io};
+use std::{collections::BTreeMap, io, sync::atomic::Ordering};
 
 use bytes::Bytes;
 use openraft::{async_runtime::watch::WatchReceiver as _, raft::AppendEntriesRequest};
@@ -84,6 +84,7 @@ impl RecoveryState {
         match epoch.recoveries.cmp(&self.epoch.recoveries) {
             _ if self.is_excluded => EpochAction::Refuse,
             std::cmp::Ordering::Equal if epoch == self.epoch => EpochAction::Accept,
+            std::cmp::Ordering::Equal if is_blank => EpochAction::Adopt,
             // Two members were recovered independently, and neither takes precedence.
             std::cmp::Ordering::Equal => EpochAction::Refuse,
             std::cmp::Ordering::Greater if is_blank => EpochAction::Adopt,
@@ -209,12 +210,18 @@ impl Engine {
     }
 
     /// Makes this member the only member and keeps its log. `mark` is a random ID for the recovery.
-    /// Unless the log is blank, `requests` are applied before any later command.
-    pub(crate) async fn recover(&self, mark: u64, requests: &[Bytes]) -> Result<(), ProposeError> {
+    /// `recorded` counts the recoveries that other logs have been through. Unless the log is blank,
+    /// `requests` are applied before any later command.
+    pub(crate) async fn recover(
+        &self,
+        mark: u64,
+        recorded: u32,
+        requests: &[Bytes],
+    ) -> Result<(), ProposeError> {
         self.wake();
         let inner = &self.0;
         let Some(log) = inner.log.lock().clone() else { return Err(ProposeError::Stopped) };
-        let epoch = Epoch { recoveries: self.epoch().recoveries + 1, mark };
+        let epoch = Epoch { recoveries: self.epoch().recoveries.max(recorded) + 1, mark };
         let kept = durable(|done| log.put_meta(EPOCH, epoch.encode(), done)).await;
         kept.map_err(|_refused| match inner.disk_space.has_failed() {
             // After a failed flush, the contents of the disk are unknown.
@@ -224,6 +231,8 @@ impl Engine {
         drop(log);
         let is_blank = self.is_blank();
         inner.recovery_state.lock().epoch = epoch;
+        // The lost leader may have reported that this log is no member.
+        inner.is_removed.store(false, Ordering::Relaxed);
         if is_blank {
             let begun = self.begin(&BTreeMap::from([(inner.me.clone(), inner.id)])).await;
             return begun.map_err(|_stopped| ProposeError::Lost);
@@ -278,6 +287,7 @@ mod tests {
         assert_eq!(of(old).action_for(new, true), EpochAction::Adopt);
         assert_eq!(of(new).action_for(old, false), EpochAction::NotifySender);
         assert_eq!(of(new).action_for(epoch(1, 8), false), EpochAction::Refuse);
+        assert_eq!(of(new).action_for(epoch(1, 8), true), EpochAction::Adopt);
         let given_up = RecoveryState { epoch: old, is_excluded: true };
         assert_eq!(given_up.action_for(old, false), EpochAction::Refuse);
         assert_eq!(Epoch::decode(&new.encode()), Some(new));

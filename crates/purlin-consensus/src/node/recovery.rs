@@ -165,7 +165,8 @@ impl Raft {
         let (machine, was_blank) = (engine.applied().status().0, engine.is_blank());
         let requests = self.0.registrar.get().map(|it| it.after_recovery(name, machine));
         let requests = requests.unwrap_or_default();
-        if let Err(error) = engine.recover(mark, &requests).await {
+        let recorded = self.0.registrar.get().map_or(0, |it| it.recoveries(name));
+        if let Err(error) = engine.recover(mark, recorded, &requests).await {
             into_result(name, ManageReply::from(error))?;
         }
         let leads = async {

@@ -37,7 +37,14 @@ pub trait Registrar: Send + Sync + 'static {
     ) -> BoxFuture<'static, bool>;
 
     /// Returns the encoded requests that a recovered group applies first. Each may apply twice.
-    fn after_recovery(&self, group: &str, machine: &str) -> Vec<Bytes>;
+    fn after_recovery(&self, _group: &str, _machine: &str) -> Vec<Bytes> {
+        Vec::new()
+    }
+
+    /// Returns how often `group` is known to have been recovered. This node's log may have missed that.
+    fn recoveries(&self, _group: &str) -> u32 {
+        0
+    }
 }
 
 /// One node's copy of a group. Nodes send it to each other, so its fields must not change.

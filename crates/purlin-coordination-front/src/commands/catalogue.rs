@@ -212,6 +212,9 @@ pub(super) async fn recover(
             "recovered {}: replace the nodes that are missing, and wait until `purlin status` tolerates a failure",
             count(all, "group")
         )),
+        (_, false) if recovery.groups.iter().all(|it| it.action == "none") => {
+            Err(Failure::NotDone("no group can be recovered: follow the advice for each".to_owned()))
+        }
         (_, false) => Err(Failure::NotDone("nothing was changed; pass --yes-lose to recover".to_owned())),
         (_, true) => Err(Failure::Unknown(format!("{open} of {} may not be recovered: follow the advice for each, and repeat the command", count(all, "group")))),
     }

@@ -267,6 +267,13 @@ fn check_lost(
     let list = |names: BTreeSet<&NodeName>| {
         Vec::from_iter(names.into_iter().map(NodeName::as_str)).join(",")
     };
+    if !survey.knows_main() && survey.without_method.is_empty() {
+        return refuse(
+            "group main has not started on any node that replies: start all nodes of raft.voters, with their \
+             disks if they have any"
+                .to_owned(),
+        );
+    }
     let view = node.cluster().view();
     let recovered =
         Vec::from_iter(steps.iter().filter(|it| !matches!(it.remedy, Remedy::Working(_))));

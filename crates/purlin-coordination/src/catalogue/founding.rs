@@ -65,6 +65,11 @@ impl Registrar for Hooks {
         })
     }
 
+    fn recoveries(&self, group: &str) -> u32 {
+        let copy = self.0.upgrade().map(|inner| Catalogue(inner).copy());
+        copy.and_then(|it| Some(it.groups.get(group)?.position.0)).unwrap_or(0)
+    }
+
     /// Tokens and revisions grow more slowly than the time in microseconds, so that time is above all
     /// that the lost logs have issued. It stays below 2^53 until the year 2255.
     fn after_recovery(&self, group: &str, machine: &str) -> Vec<Bytes> {

@@ -36,7 +36,8 @@ impl Catalogue {
         let mut was_read = false;
         for round in (0..LINEARIZABLE_EVERY).cycle() {
             let replicas = self.0.raft.replicas();
-            if !was_read || !replicas.is_empty() || self.lists_this_node() {
+            let expects_votes = !self.0.votes.borrow().expected.is_empty();
+            if !was_read || expects_votes || !replicas.is_empty() || self.lists_this_node() {
                 // A member needs no majority to see a change, once it has caught up.
                 let is_member =
                     main.is_member() && replicas.get(MAIN).is_some_and(|it| !it.is_excluded);

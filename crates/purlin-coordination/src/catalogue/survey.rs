@@ -45,6 +45,15 @@ pub struct Survey {
 }
 
 impl Survey {
+    /// Whether any node that replied has an entry of `main` or a copy of the catalogue.
+    #[must_use]
+    pub fn knows_main(&self) -> bool {
+        let has_entries = |groups: &BTreeMap<String, Replica>| {
+            groups.get(MAIN).is_some_and(|it| it.last.is_some())
+        };
+        self.has_copy || self.replicas.values().any(has_entries)
+    }
+
     /// Returns the log that `node` has of `group`, or `None` if it did not reply.
     pub(super) fn log(&self, node: &NodeName, group: &str) -> Option<Option<u64>> {
         Some(self.replicas.get(node)?.get(group).map(|it| it.log))

@@ -20,7 +20,7 @@ use purlin_core::{NodeName, sabotage};
 use purlin_host::Alarm;
 use tokio::time::timeout;
 
-use super::{Catalogue, MAIN, label};
+use super::{Catalogue, MAIN, growth::Growth, label};
 
 /// How long a leader has to reply, and a log to catch up, in one round.
 const CHECK_WITHIN: Duration = Duration::from_secs(1);
@@ -39,6 +39,8 @@ pub(super) struct Votes {
     missing: Vec<String>,
     /// The groups that need a log which this node lacks, and can never elect a leader again.
     lost: Vec<String>,
+    /// The groups that are about to give this node a vote. Empty once it has been ready.
+    pub(super) expected: Vec<String>,
 }
 
 /// What one check passes to the next.
@@ -46,11 +48,17 @@ pub(super) struct Votes {
 pub(super) struct VoteChecks {
     /// Once `main` has answered: this node's log of it, or `None` if it was no member.
     main: Option<Option<u64>>,
+    growth: Growth,
+    /// The number of openers when all votes were settled for the first time.
+    settled_with: Option<usize>,
 }
 
 impl Votes {
     pub(super) fn is_settled(&self) -> bool {
-        self.is_checked && self.behind.is_empty() && self.missing.is_empty()
+        self.is_checked
+            && self.behind.is_empty()
+            && self.missing.is_empty()
+            && self.expected.is_empty()
     }
 
     fn unready_reason(&self) -> Option<String> {
@@ -58,7 +66,10 @@ impl Votes {
             _ if !self.is_checked => {
                 Some("this node has not read the catalogue of groups yet".to_owned())
             }
-            ([], []) => None,
+            ([], []) if self.expected.is_empty() => None,
+            ([], []) => {
+                Some(format!("this node is about to get a vote in {}", label(&self.expected)))
+            }
             ([], behind) => Some(format!("this node is catching up in {}", label(behind))),
             (missing, _) => {
                 Some(format!("this node has not regained its vote in {}", label(missing)))
@@ -98,7 +109,14 @@ impl Catalogue {
             return None;
         }
         let mut votes = self.0.votes.subscribe();
-        drop(timeout(PROBE_WAIT, votes.wait_for(|it| it.is_checked && it.behind.is_empty())).await);
+        drop(
+            timeout(
+                PROBE_WAIT,
+                votes
+                    .wait_for(|it| it.is_checked && it.behind.is_empty() && it.expected.is_empty()),
+            )
+            .await,
+        );
         let reason = self.0.votes.borrow().unready_reason();
         if reason.is_some() {
             return reason;
@@ -137,8 +155,8 @@ impl Catalogue {
                 .map(|(group, _)| group.clone()),
         );
         let states = raft.restore_votes(&groups, CHECK_WITHIN).await;
-        let (mut votes, mut leaderless) =
-            (Votes { is_checked: true, ..Votes::default() }, Vec::new());
+        let (mut votes, mut leaderless, mut outdated) =
+            (Votes { is_checked: true, ..Votes::default() }, Vec::new(), Vec::new());
         for (group, state) in groups.into_iter().zip(states) {
             let is_intact = match recorded(&group) {
                 None if group == MAIN => {
@@ -151,7 +169,8 @@ impl Catalogue {
                 VoteState::Restored | VoteState::NoMember if group == MAIN => {
                     checks.main = Some(log(MAIN).filter(|_| state == VoteState::Restored));
                 }
-                VoteState::NoMember => {}
+                VoteState::NoMember if is_intact => {}
+                VoteState::NoMember => outdated.push(group),
                 VoteState::Restored if is_intact => {}
                 VoteState::Unknown if is_intact && group != MAIN && raft.is_open(&group) => {}
                 _ if is_intact => votes.behind.push(group),
@@ -174,6 +193,11 @@ impl Catalogue {
                 };
                 list.push(group);
             }
+        }
+        if checks.settled_with != Some(openers.len()) {
+            votes.expected =
+                Box::pin(self.expected_votes(&mut checks.growth, &openers, outdated)).await;
+            checks.settled_with = votes.is_settled().then_some(openers.len());
         }
         self.0.votes.send_if_modified(|known| {
             // A capability that has started meanwhile may have more groups.
