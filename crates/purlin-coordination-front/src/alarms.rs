@@ -75,6 +75,13 @@ async fn alarms_of(
         let is_lost = !group.voters.is_empty()
             && Voters::of(group.voters, &view).lack_majority(has_leader)
             && (group.has_log || !crate::removal::successors_may_have_majority(configured, &view));
+        // The autopilot or a recovery may have replaced founders that are still listed as down.
+        let may_have_moved = is_lost
+            && !group.has_log
+            && view.alive().any(|it| it.id != view.me && !configured.contains(it.name()));
+        let is_lost = is_lost
+            && !(may_have_moved
+                && raft.confirm_majority(names[0], CONFIRM_TIMEOUT / 3).await.is_ok());
         match is_lost {
             true => lost.entry(group.voters).or_default().extend(names),
             false => others.push((group, names)),

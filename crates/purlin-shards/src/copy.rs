@@ -120,6 +120,7 @@ impl Inner {
                     if let Some(current) = &layout.current {
                         self.set_stage(&layout, current, Stage::Open, 3).await.ok();
                     }
+                    Box::pin(self.form_again_if_abandoned(&layout, next)).await?;
                     return Err(error);
                 }
             },
@@ -184,6 +185,26 @@ impl Inner {
         }
         let state = Import { step, revision, token, ..Import::default() };
         write(&targets, Batch { state, ..Batch::default() }, true).await
+    }
+
+    /// Lets `next` form again if a recovery has found no copy of one of its shards, and deleted its record.
+    async fn form_again_if_abandoned(
+        &self,
+        layout: &Layout,
+        next: &Generation,
+    ) -> Result<(), ShardError> {
+        if self.catalogue.lost_revisions().await?.is_none() {
+            return Ok(());
+        }
+        self.catalogue.read_now().await?;
+        if layout.groups(next).iter().all(|group| self.catalogue.has_record(group)) {
+            return Ok(());
+        }
+        let changed = self.change(&layout.id, |now, _| {
+            now.next.iter_mut().filter(|it| *it == next).for_each(|it| it.is_formed = false);
+            Ok(())
+        });
+        changed.await.map(drop)
     }
 
     /// Whether all running members of each group have the entries that its leader had at the first call.

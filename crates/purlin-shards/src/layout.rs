@@ -78,7 +78,7 @@ pub(crate) struct Layout {
 pub(crate) struct Generation {
     /// A revision of `main`, so no earlier generation with this store's name had it.
     pub(crate) number: u64,
-    /// Whether every group has had a leader. No node founds one afterwards.
+    /// Whether every group has had a leader. No node founds one afterwards, unless a recovery has lost it.
     pub(crate) is_formed: bool,
     pub(crate) shards: Vec<Shard>,
 }

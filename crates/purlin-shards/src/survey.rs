@@ -22,8 +22,6 @@ pub(crate) const METHOD: &str = "purlin-shards.survey";
 /// as JSON, so that later releases can add fields.
 const SURVEY: Method<u64, Vec<u8>> = Method::new(METHOD);
 const REPLY_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// A member counts as running if it has replied to its leader within this time.
-const RUNS_WITHIN: Duration = Duration::from_secs(3);
 /// The longest time until a node that did not reply is asked again. It may run an older release.
 const ASK_AGAIN_MAX: Duration = Duration::from_secs(60);
 
@@ -115,8 +113,11 @@ impl Inner {
         let group = self.raft.opened::<Coordination>(&status.name);
         let state = group.and_then(|group| group.stale(|it| (it.usage(), Closed::of(it))).ok());
         let (usage, closed) = state.map(|it| it.value).unzip();
-        let running =
-            status.followers.iter().filter(|it| it.heard.is_some_and(|it| it < RUNS_WITHIN));
+        let view = self.rpc.cluster().view();
+        let running = status
+            .followers
+            .iter()
+            .filter(|it| view.get(&it.node).is_some_and(Member::is_reachable));
         let lag = running.map(|it| it.lag).max().unwrap_or(0);
         let log = status.last.map(|last| (last, last.saturating_sub(lag)));
         let (term, members) = (status.term, Members::of(&self.me, status));

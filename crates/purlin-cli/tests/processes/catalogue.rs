@@ -207,6 +207,35 @@ fn after_a_recovery_a_new_node_is_ready_only_when_it_has_its_votes() {
 }
 
 #[test]
+fn main_grows_to_its_first_size_after_a_second_recovery() {
+    let cluster = Cluster::start(3);
+    for line in ["kv put a one", "autopilot off"] {
+        wait_for(&cluster, 1, line, 0, "");
+    }
+    let mut cluster = recovered_on_n3(cluster);
+    cluster.start_node(1);
+    wait_until_ready(&cluster, 1);
+    wipe(&cluster, 3);
+    wait_for(&cluster, 1, "recover --lost n2,n3 --yes-lose", 0, "");
+    [2, 3].into_iter().for_each(|node| cluster.start_node(node));
+    wait_for(&cluster, 1, "status", 0, "tolerates 1 failure");
+}
+
+#[test]
+fn a_node_without_a_vote_is_ready_while_replaced_founders_are_listed_as_down() {
+    let mut cluster = Cluster::start(5);
+    wait_for(&cluster, 1, "autopilot off", 0, "");
+    wait_for(&cluster, 1, "raft members main --voters n4", 0, "");
+    wipe(&cluster, 5);
+    set_first_voters(&cluster, 5, "n1,n2,n3");
+    cluster.start_node(5);
+    wait_until_ready(&cluster, 5);
+    [1, 2].into_iter().for_each(|node| cluster.signal(node, Signal::SIGKILL));
+    wait_for(&cluster, 5, "members", 0, "2 down");
+    wait_until_ready(&cluster, 5);
+}
+
+#[test]
 fn a_group_starts_empty_on_a_node_that_its_lost_leader_had_refused() {
     let cluster = Cluster::start(3);
     for line in ["kv put a one", "eventstore append order-7 Placed {}"] {

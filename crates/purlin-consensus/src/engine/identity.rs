@@ -161,8 +161,7 @@ impl Engine {
     /// Describes this member's log, and how far the requester's log `log` is known to reach.
     pub(crate) fn identity(&self, log: u64) -> Identity {
         // A vote alone commits nothing. It may be for a first founder that has lost its disk since.
-        let has_entries = self.0.bounds.next() > 0 || self.0.applied.index() > 0;
-        let is_blank = !has_entries && !self.0.was_discarded;
+        let is_blank = self.lacks_entries() && !self.0.was_discarded;
         Identity {
             id: self.0.id,
             is_blank,
@@ -170,6 +169,11 @@ impl Engine {
             last: self.last(),
             epoch: self.epoch(),
         }
+    }
+
+    /// Whether its log has held no entry since it was opened. It may hold a vote.
+    pub(crate) fn lacks_entries(&self) -> bool {
+        self.0.bounds.next() == 0 && self.0.applied.index() == 0
     }
 
     /// Whether its log holds nothing: no entry, and no vote.

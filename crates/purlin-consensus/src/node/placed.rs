@@ -66,7 +66,7 @@ impl Raft {
     /// Forgets the group `name` on this node, unless its log has entries.
     #[purlin_macros::compiled_once]
     pub async fn close_if_blank(&self, name: &str) {
-        Box::pin(self.drop_engine(name, Engine::is_blank)).await;
+        Box::pin(self.drop_engine(name, Engine::lacks_entries)).await;
         let _guard = self.0.opening.lock().await;
         if let Some(group) = self.group_state(name).ok().filter(|it| it.engine().is_none()) {
             self.0.groups.write().remove(&group.id);

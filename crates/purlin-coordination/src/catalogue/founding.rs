@@ -10,7 +10,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Weak, atomic::Ordering},
+    sync::{Arc, Weak, atomic::Ordering},
     time::Duration,
 };
 
@@ -90,9 +90,9 @@ impl Registrar for Hooks {
         // A crash right after the recovery must not leave the group with one voter.
         if group == MAIN && inner.is_recovering.load(Ordering::Relaxed) {
             let own = inner.raft.stored_replicas(&[MAIN.to_owned()]).remove(MAIN);
-            let size = own.and_then(|it| it.voters.last().map(Vec::len)).filter(|size| *size > 0);
-            let wanted =
-                Wanted::growing(size.unwrap_or(inner.first_voters), [inner.me.clone()].into());
+            let voters = own.and_then(|it| it.voters.last().map(Vec::len)).unwrap_or(0);
+            let size = Catalogue(Arc::clone(&inner)).former_size(MAIN, voters);
+            let wanted = Wanted::growing(size, [inner.me.clone()].into());
             then.push(put(&wanted_key(MAIN), &wanted.encode()));
         }
         let announce = Command::Txn { txn: Txn { then, ..Txn::default() } };

@@ -1,7 +1,8 @@
 //! Keeps a node that has just started unready while a group is about to give it a vote.
 //!
 //! After a recovery or a removal, groups have too few voters. If a new node is ready at once,
-//! a script replaces the only node that has the data. A node that has been ready is not affected.
+//! a script replaces the only node that has the data. A node that has been ready is not affected,
+//! unless the recovery has excluded its logs.
 
 use std::time::Duration;
 

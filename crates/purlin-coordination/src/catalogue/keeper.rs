@@ -109,7 +109,11 @@ impl Catalogue {
             let known =
                 Record::of(own, &[]).or_else(|| old.groups.get(group).cloned()).unwrap_or_default();
             let now = &new.groups[group];
-            let is_replaced = !now.lists(me)
+            // A record that was only written back is older than a log that has been recovered since.
+            let is_outdated =
+                old.groups.get(group) == Some(now) || (1..own.recoveries).contains(&now.position.0);
+            let is_replaced = !is_outdated
+                && !now.lists(me)
                 && now.voters.values().all(|log| known.voters.values().all(|it| it != log));
             if is_replaced && let Err(error) = raft.exclude(group).await {
                 tracing::warn!(group, %error, "cannot store that a replaced log is excluded");

@@ -138,7 +138,7 @@ impl Catalogue {
             steps.iter().partition(|it| it.group != MAIN && self.has_own_members(&it.group));
         let mut failures = self.recover_on_each(recoveries(&others)).await;
         let wanted = growing.iter().filter_map(|it| {
-            let size = if it.voters.is_empty() { self.0.first_voters } else { it.voters.len() };
+            let size = self.former_size(&it.group, it.voters.len());
             let voters = [it.remedy.new_voter()?.clone()].into();
             Some((it.group.clone(), Some(Wanted::growing(size, voters))))
         });

@@ -163,6 +163,16 @@ impl Catalogue {
             .collect()
     }
 
+    /// Returns the size to which `group` grows after a recovery. It had `voters`, or was still growing.
+    pub(super) fn former_size(&self, group: &str, voters: usize) -> usize {
+        let wanted = self.wanted().into_iter().find(|(name, _)| name == group);
+        wanted.map_or(0, |(_, it)| it.size).max(if voters == 0 {
+            self.0.first_voters
+        } else {
+            voters
+        })
+    }
+
     /// Sets or deletes the wanted size of each group.
     ///
     /// # Errors

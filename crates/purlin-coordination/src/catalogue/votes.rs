@@ -194,7 +194,10 @@ impl Catalogue {
                 list.push(group);
             }
         }
-        if checks.settled_with != Some(openers.len()) {
+        // A node whose logs a recovery has excluded begins again, like one that has just started.
+        if replicas.get(MAIN).is_some_and(|it| it.is_excluded) {
+            (checks.growth, checks.settled_with) = (Growth::default(), None);
+        } else if checks.settled_with != Some(openers.len()) {
             votes.expected =
                 Box::pin(self.expected_votes(&mut checks.growth, &openers, outdated)).await;
             checks.settled_with = votes.is_settled().then_some(openers.len());
