@@ -283,7 +283,10 @@ async fn an_interrupted_transfer_of_rows_resumes_after_a_restart() {
     world.disks[1].limit(world.disks[1].bytes() + 5_200_000);
     world.start(1).await;
     until("the transfer stalls", || world.at(1).status().stopped.is_some()).await;
-    assert!((1 << 20..TOTAL).contains(&world.at(0).status().snapshot_bytes_sent));
+    // The member can refuse the second chunk before the leader has the reply to the first.
+    let sent = || world.at(0).status().snapshot_bytes_sent;
+    until("the first chunk is acknowledged", || sent() >= 1 << 20).await;
+    assert!(sent() < TOTAL);
     world.cut_power(1).await;
     world.disks[1].limit(u64::MAX);
     world.start(1).await;
