@@ -152,7 +152,7 @@ async fn remove_from_all(
             match remove_from_group(node, raft, &group, name, &mut unavailable).await {
                 Ok(None) => (must_repeat, deadline) = (true, Instant::now() + RETRY_FOR),
                 Ok(Some(voters)) => {
-                    // Now, because a later group may fail, and a repeated removal would skip this one.
+                    // Store the size now: a later group may fail, and a repeated removal skips this one.
                     Box::pin(restore_size_later(node, name, &group.name, &voters)).await;
                     (outcome, has_changed) = (Outcome::Unknown, true);
                     if !report.voters.contains_key(&group.name) {

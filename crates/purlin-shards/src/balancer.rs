@@ -89,7 +89,7 @@ impl Inner {
     }
 
     /// Finds the shards whose stage contradicts the table, because a recovery has kept more of one log than
-    /// of the other. Opens those that have their keys.
+    /// of the other. Opens those that are frozen or being filled; the latter may lack keys.
     async fn check_stages(&self, shards: &[Listed<'_>], survey: &Survey, memory: &mut Memory) {
         let before = std::mem::take(&mut memory.unusable_since);
         for it in shards.iter().filter(|it| it.layout.is_open) {

@@ -20,8 +20,8 @@ const CONFIRM_WITHIN: Duration = Duration::from_millis(300);
 /// Returns the number of voters that a shard should have, if this node can be one of them.
 pub(super) type ShardSize = Box<dyn Fn(&str) -> Option<usize> + Send + Sync>;
 
-/// The groups that the last check has found, each with the position of its record, and when they last
-/// made progress.
+/// The groups whose vote this node waits for, each with the position of its record, and the time of their
+/// last progress.
 #[derive(Debug, Default)]
 pub(super) struct Growth(Option<(Positions, Instant)>);
 
