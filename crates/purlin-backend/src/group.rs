@@ -4,9 +4,16 @@
 //! have opened it. So a node that uses the store starts the service on its neighbours and on
 //! the members of `main`, which do the same.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
-use futures_util::{StreamExt as _, future::BoxFuture};
+use futures_util::{
+    FutureExt as _, StreamExt as _,
+    future::{BoxFuture, FusedFuture as _},
+};
 use purlin_cluster::MembersRpc;
 use purlin_consensus::{Group, Machine, OnDisk, Raft};
 use purlin_coordination::{
@@ -18,7 +25,7 @@ use purlin_coordination::{
 use purlin_core::{NodeId, NodeName};
 use purlin_host::Host;
 use purlin_net::rpc::{Method, Rejection, ServeError};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{FirstUse, Founders, GroupClient, Merging, Record, StoreError, StoreSpec};
 
@@ -30,6 +37,8 @@ const SPREAD: &str = "(spread)";
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the first use waits for all voters of `main`. Afterwards a majority forms the group.
 const ALL_VOTERS_WITHIN: Duration = Duration::from_secs(2);
+/// How long the first commands of a new group wait for the raise of its counters.
+const RAISE_WITHIN: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Opens and maintains the Raft group of one store.
@@ -45,6 +54,8 @@ pub struct GroupManager {
     kv: Kv,
     catalogue: Catalogue,
     rpc: MembersRpc,
+    /// Set if the group is founded after a recovery, which may have lost a group of the same name.
+    floor: OnceLock<u64>,
 }
 
 impl GroupManager {
@@ -62,6 +73,7 @@ impl GroupManager {
             kv: service.coordinator()?.kv(),
             catalogue: service.catalogue()?.clone(),
             rpc: host.rpc().ok()?.clone(),
+            floor: OnceLock::new(),
         })
     }
 
@@ -108,6 +120,20 @@ impl GroupManager {
         let manager = Arc::new(Self { instance: Some(name.to_owned()), ..self.clone() });
         let group = manager.open::<OnDisk<M>>(record.founders.get_or_insert_default()).await?;
         let (client, sender) = GroupClient::new(group.clone());
+        let raised = Arc::clone(&manager).raise(group.clone());
+        let sender = async move {
+            let mut raised = Box::pin(raised.fuse());
+            // The sender must run even if the group does not, because it ends the commands that wait too long.
+            drop(timeout(RAISE_WITHIN, &mut raised).await);
+            tokio::join!(
+                async {
+                    if !raised.is_terminated() {
+                        raised.await
+                    }
+                },
+                sender
+            );
+        };
         Ok((client, [Box::pin(sender), Box::pin(manager.maintain(group, record))]))
     }
 
@@ -183,6 +209,9 @@ impl GroupManager {
     /// # Errors
     /// Too few voters run, or the group's log cannot be used.
     pub async fn open<M: Machine>(&self, founders: &mut Founders) -> Result<Group<M>, StoreError> {
+        if let Some(floor) = self.catalogue.floor_of_new(&self.group(), founders.is_empty()).await {
+            self.floor.get_or_init(|| floor);
+        }
         if founders.is_empty() {
             *founders = self.agree_on_founders().await.map_err(|why| {
                 let item = self.spec.item;
@@ -203,7 +232,21 @@ impl GroupManager {
                 sleep(CHECK_INTERVAL).await;
             }
         };
-        tokio::join!(self.start_members(), record);
+        let raise = async {
+            if self.instance.is_none() {
+                Arc::clone(&self).raise(group.clone()).await;
+            }
+        };
+        tokio::join!(self.start_members(), record, raise);
+    }
+
+    /// Raises the counters of a new group to its floor, if it has one.
+    async fn raise<M: Machine>(self: Arc<Self>, group: Group<M>) {
+        while let Some(raise) = self.floor.get().and_then(|it| self.catalogue.raise_to::<M>(*it))
+            && Box::pin(group.command(&raise, RAISE_WITHIN)).await.is_err()
+        {
+            sleep(CHECK_INTERVAL / 10).await;
+        }
     }
 
     fn group(&self) -> String {

@@ -93,9 +93,12 @@ impl Record {
         if let Some(data) = self.data.as_ref().filter(|_| was_created) {
             let entries = data.disk().list(data.path());
             let entries = entries.map_err(|error| StoreError::Unavailable(error.to_string()))?;
-            let has_files =
-                || data.disk().list(&data.path().join(name)).is_ok_and(|it| !it.is_empty());
-            if !entries.iter().any(|entry| entry == name) && !has_files() {
+            // A directory must not be empty, as it is without its volume.
+            let listed = data.disk().list(&data.path().join(name)).ok();
+            let has_files = listed.iter().flatten().any(|it| it != "lost+found");
+            let is_file = entries.iter().any(|entry| entry == name)
+                && (listed.is_none() || name.contains('.'));
+            if !is_file && !has_files {
                 return Err(StoreError::Unusable(format!(
                     "{} is missing: put it back; or delete {} and restart, to continue without its {}s",
                     data.path().join(name).display(),
@@ -203,6 +206,19 @@ mod tests {
         assert!(open().await.unwrap_err().to_string().contains("data is missing"));
         std::fs::remove_file(dir.path().join("events_store_a.instance")).unwrap();
         assert_eq!(open().await, Ok(true));
+    }
+
+    #[tokio::test]
+    async fn an_embedded_store_whose_directory_was_emptied_does_not_start_empty() {
+        let dir = tempfile::tempdir().unwrap();
+        let (record, path) = (record(dir.path()), dir.path().join("data"));
+        let open =
+            async || record.instance("a").await?.open_embedded("data", async { Ok(()) }).await;
+        std::fs::create_dir(&path).unwrap();
+        std::fs::write(path.join("1.seg"), "").unwrap();
+        assert_eq!((open().await, open().await), (Ok(()), Ok(())));
+        std::fs::remove_file(path.join("1.seg")).unwrap();
+        assert!(open().await.unwrap_err().to_string().contains("data is missing"));
     }
 
     #[tokio::test]

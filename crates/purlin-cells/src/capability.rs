@@ -23,7 +23,7 @@ use crate::{
     config,
     gateway::{GROUP, Gateway},
     methods::Methods,
-    wire::{self, INVOKE, MANAGE, PING, Request, USE},
+    wire::{self, INVOKE, MANAGE, MISSED, PING, Request, USE},
 };
 
 /// The service id of the CRDTs that can be exported.
@@ -81,8 +81,9 @@ impl Capability for CellsCapability {
     const METHODS: &[(&str, Grant)] = &[
         (USE.name(), Grant::Coordination),
         (MANAGE.name(), Grant::Operations),
-        // Its handler accepts only gateways.
+        // These two handlers accept only gateways.
         (INVOKE.name(), Grant::Member),
+        (MISSED.name(), Grant::Member),
         (PING.name(), Grant::Member),
     ];
     const AFTER: &[&str] =
@@ -124,6 +125,7 @@ impl Capability for CellsCapability {
             (ReplicaSets::start_following(host, shared)?, Arc::<Methods>::default());
         let (rpc, mut gateway) = (host.rpc()?.clone(), None);
         serve_invocations(&rpc, &config, &methods)?;
+        serve_gaps(&rpc, &config, host.downgrade())?;
         if let Some(identity) = self.identity.filter(|_| config.is_gateway(host.id().name.as_str()))
         {
             let service = host.get::<CoordinationCapability>()?;
@@ -175,6 +177,20 @@ fn serve_invocations(
             })?;
             Ok(wire::seal(&methods.ok_or_else(stopped)?.invoke(&call).await))
         }
+    })
+}
+
+fn serve_gaps(
+    rpc: &MembersRpc,
+    config: &Arc<CellsSection>,
+    host: purlin_host::WeakHost,
+) -> Result<(), ServeError> {
+    let config = Arc::clone(config);
+    rpc.serve(MISSED, move |context, (pattern, missed)| {
+        if config.gateways.contains(&context.from.name) {
+            crate::feed::report_gap(&host, &pattern, missed);
+        }
+        std::future::ready(Ok(()))
     })
 }
 

@@ -261,6 +261,11 @@ pub(crate) fn cell_of(gateway: &NodeName) -> &str {
     gateway.as_str().split_once(SEPARATOR).map_or("", |(cell, _)| cell)
 }
 
+/// Returns the node of `gateway`, if it belongs to `cell`.
+pub(crate) fn node_of(gateway: &NodeName, cell: &str) -> Option<NodeName> {
+    gateway.as_str().strip_prefix(cell)?.strip_prefix(SEPARATOR)?.parse().ok()
+}
+
 pub(crate) fn check_cell_name(name: &str) -> Result<(), String> {
     let is_word = |word: &str| {
         !word.is_empty() && word.bytes().all(|it| it.is_ascii_lowercase() || it.is_ascii_digit())

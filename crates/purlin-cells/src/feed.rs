@@ -10,6 +10,8 @@ mod events;
 mod tenants;
 mod topics;
 
+pub(crate) use self::topics::report_gap;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -214,7 +216,9 @@ impl Feeds {
             _ = gateway.export(name, cell, Direction::Receive)?;
             let body = wire::unpack(&page.packed)?;
             match &mut sink {
-                Sink::Topics => topics.apply(&*self.outbox(gateway, export)?, link, &body).await?,
+                Sink::Topics => {
+                    topics.apply(gateway, &*self.outbox(gateway, export)?, link, &body).await?
+                }
                 Sink::Replica(receiver) => receiver.join(&body).map_err(CellError::Invalid)?,
                 Sink::Events(sink) => Box::pin(sink.apply(&body)).await?,
                 Sink::Tenants(sink) => Box::pin(sink.apply(gateway, &body)).await?,

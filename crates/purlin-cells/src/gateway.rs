@@ -59,7 +59,7 @@ pub(crate) struct Gateway {
     pub(crate) rng: Mutex<Rng>,
     clock: Arc<dyn Clock>,
     /// The members of this cell.
-    local: MembersRpc,
+    pub(crate) local: MembersRpc,
     group: Group<CellState>,
     catalogue: Catalogue,
     methods: Arc<Methods>,

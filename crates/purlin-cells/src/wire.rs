@@ -26,6 +26,8 @@ pub(crate) const MANAGE: CborMethod = Method::new("purlin-cells.manage");
 pub(crate) const REMOTE: CborMethod = Method::new("purlin-cells.remote");
 /// An [`Invocation`], from a gateway to a node of its cell.
 pub(crate) const INVOKE: CborMethod = Method::new("purlin-cells.invoke");
+/// A pattern of topics and the number of its messages that were not imported, from a gateway to a node of its cell.
+pub(crate) const MISSED: Method<(String, u64), ()> = Method::new("purlin-cells.missed");
 /// Shows that a node runs a gateway.
 pub(crate) const PING: Method<(), ()> = Method::new("purlin-cells.ping");
 

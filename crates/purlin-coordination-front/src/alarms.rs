@@ -27,7 +27,48 @@ const GROUPS_ASKED_MAX: usize = 32;
 /// Returns alarms for groups without a majority or a leader, and for voters that are down.
 pub async fn group_alarms(node: &ClusterHost) -> Vec<AlarmReport> {
     let Some(raft) = node.service::<CoordinationCapability>().raft() else { return Vec::new() };
-    alarms_of(node, raft, raft.statuses()).await
+    let (statuses, voters) = (raft.statuses(), Box::pin(surveyed_voters(node, raft)).await);
+    let (mut alarms, lost) = tokio::join!(
+        alarms_of(node, raft, &statuses, voters),
+        Box::pin(lost_elsewhere(node, &statuses))
+    );
+    alarms.extend(lost);
+    alarms
+}
+
+/// Asks the members for the voters of `main`, if this node knows only the first ones, and misses a member.
+async fn surveyed_voters(node: &ClusterHost, raft: &Raft) -> Option<BTreeSet<NodeName>> {
+    let misses = node.cluster().view().members.iter().any(|it| !it.is_reachable());
+    let is_member = raft.status_of(MAIN).is_some_and(|it| !it.voters.is_empty());
+    let catalogue = node.service::<CoordinationCapability>().catalogue();
+    let asked = catalogue.filter(|_| misses && !is_member)?.survey_of(None, vec![MAIN.to_owned()]);
+    let survey = tokio::time::timeout(CONFIRM_TIMEOUT / 3, asked).await.ok()?;
+    Some(survey.majorities(&BTreeSet::new()).pop()?.voters())
+}
+
+/// Reports the users' groups that this node does not run, and most of whose voters are down.
+async fn lost_elsewhere(node: &ClusterHost, running: &[GroupStatus]) -> Vec<AlarmReport> {
+    let Some(catalogue) = node.service::<CoordinationCapability>().catalogue() else {
+        return Vec::new();
+    };
+    let view = node.cluster().view();
+    let is_complete = view.members.iter().all(|it| it.is_reachable());
+    // A node without a log does not keep its copy current.
+    let read = || tokio::time::timeout(CONFIRM_TIMEOUT / 3, catalogue.read_now());
+    if is_complete || !matches!(read().await, Ok(Ok(()))) {
+        return Vec::new();
+    }
+    let running = BTreeSet::from_iter(running.iter().map(|it| it.name.as_str()));
+    let (groups, mut lost) = (catalogue.users_groups(), BTreeMap::<_, Vec<_>>::new());
+    for (group, voters) in groups.iter().filter(|(it, _)| !running.contains(it.as_str())) {
+        // The record of a group that no program opens any more keeps its forgotten voters.
+        let is_down = |voter: &NodeName| view.get(voter).is_some_and(|it| !it.is_reachable());
+        if voters.iter().any(is_down) && Voters::of(voters, &view).lack_majority(None) {
+            lost.entry(voters).or_default().push(group.as_str());
+        }
+    }
+    let text = |(voters, names): (_, Vec<_>)| Voters::of(voters, &view).alarm_text(&names, false);
+    lost.into_iter().map(|it| cluster_alarm("no_majority", Severity::Error, text(it))).collect()
 }
 
 /// Returns why this node is not ready: `main` has no majority, or a vote of this node is not restored.
@@ -36,7 +77,8 @@ pub async fn group_alarms(node: &ClusterHost) -> Vec<AlarmReport> {
 pub async fn unready_reason(node: &ClusterHost) -> Option<String> {
     let service = node.service::<CoordinationCapability>();
     let (raft, main) = (service.raft()?, service.main()?);
-    let alarms = Box::pin(alarms_of(node, raft, main.status().into_iter().collect())).await;
+    let statuses = Vec::from_iter(main.status());
+    let alarms = Box::pin(alarms_of(node, raft, &statuses, None)).await;
     match alarms.into_iter().find(|it| it.severity == Severity::Error) {
         Some(alarm) => Some(alarm.text),
         None => service.catalogue()?.unready_reason().await,
@@ -59,18 +101,21 @@ pub async fn is_cut_off(node: &ClusterHost, within: Duration) -> bool {
         && misses()
 }
 
+/// `voters` are those of `main`, for a node that is no member of it. They replace the configured ones.
 async fn alarms_of(
     node: &ClusterHost,
     raft: &Raft,
-    statuses: Vec<GroupStatus>,
+    statuses: &[GroupStatus],
+    voters: Option<BTreeSet<NodeName>>,
 ) -> Vec<AlarmReport> {
     let view = node.cluster().view();
     let main = node.service::<CoordinationCapability>().main().map(|group| group.name().to_owned());
     let main = main.as_deref();
-    let configured = &config_of::<CoordinationCapability>(&node.settings()).voters;
+    let configured = &voters
+        .unwrap_or_else(|| config_of::<CoordinationCapability>(&node.settings()).voters.clone());
     let mut lost: BTreeMap<&BTreeSet<NodeName>, Vec<&str>> = BTreeMap::new();
     let mut others = Vec::new();
-    for (group, names) in similar_groups(&statuses, main, configured) {
+    for (group, names) in similar_groups(statuses, main, configured) {
         let has_leader = group.has_log.then_some(group.leader.is_some());
         let is_lost = !group.voters.is_empty()
             && Voters::of(group.voters, &view).lack_majority(has_leader)

@@ -234,7 +234,11 @@ async fn remove_from_group(
     let view = node.cluster().view();
     unavailable.add(&view, name);
     let available = view.members.iter().filter(|it| it.is_placeable() && it.name() != name);
-    let available: BTreeSet<_> = available.map(|member| member.name().clone()).collect();
+    let mut available: BTreeSet<_> = available.map(|member| member.name().clone()).collect();
+    if let Some(catalogue) = node.service::<CoordinationCapability>().catalogue() {
+        let marks = catalogue.known_marks(RETRY_INTERVAL * 10).await;
+        available.retain(|it| !marks.contains_key(&(it.clone(), Mark::Stop)));
+    }
     let zones = placement::zones(&view, staying.union(&available));
     let votes = staying.len() < group.voters.len();
     let choices = match votes {
@@ -248,7 +252,7 @@ async fn remove_from_group(
         raft.transfer(&group.name, next_leader, RETRY_FOR).await?;
     }
     let mut refusal = ManageError::Refused(format!(
-        "group {} {NO_MAJORITY} without {name}: add a node, or forget its down voters first",
+        "group {} {NO_MAJORITY} without {name}: add a node, or forget its down voters first, or wait until a hold has ended",
         group.name
     ));
     for voters in choices {

@@ -23,7 +23,6 @@ use purlin_core::{Advice, NodeName, Outcome};
 use purlin_handler::{ClusterHost, Problem};
 use purlin_host::Host;
 use purlin_net::rpc::Method;
-use tokio::time::timeout;
 
 use crate::{groups, problems::kv_problem};
 
@@ -100,13 +99,13 @@ pub async fn check_majority(node: &ClusterHost) -> Result<(), Problem> {
     let catalogue = node.service::<CoordinationCapability>().catalogue();
     let Some(catalogue) = catalogue.filter(|_| is_serving && has_others) else { return Ok(()) };
     // A drain must work while `main` has no majority, and no hold can be made then.
-    let marks = async { timeout(REPLY_TIMEOUT, catalogue.marks()).await.ok().and_then(Result::ok) };
+    let marks = catalogue.known_marks(REPLY_TIMEOUT);
     let (marks, (survey, mut stopping)) = tokio::join!(marks, Box::pin(survey(node, catalogue)));
     // A node of an earlier release without the HTTP API never reports its groups.
     let cannot_report = |it: &&NodeName| view.get(it).is_some_and(|it| it.meta.http_addr.is_none());
     let groups =
         survey.majorities(&survey.without_method.iter().filter(cannot_report).cloned().collect());
-    stopping.extend(held(&marks.unwrap_or_default(), u64::MAX));
+    stopping.extend(held(&marks, u64::MAX));
     stopping.remove(me);
     match groups
         .iter()
@@ -134,10 +133,10 @@ pub(crate) async fn check_stop(
     name: &NodeName,
     hold: Option<Duration>,
 ) -> Result<(), Problem> {
-    let was_held = check_once(node, catalogue, name).await?;
+    let was_held = check_once(node, catalogue, name, false).await?;
     let Some(hold) = hold else { return Ok(()) };
     catalogue.mark(name, Mark::Stop, hold).await.map_err(|error| kv_problem(&error))?;
-    let checked = check_once(node, catalogue, name).await.map(drop);
+    let checked = check_once(node, catalogue, name, !was_held).await.map(drop);
     if checked.is_err() && !was_held {
         // If this fails, the mark expires.
         drop(catalogue.unmark(name, Mark::Stop).await);
@@ -145,11 +144,12 @@ pub(crate) async fn check_stop(
     checked
 }
 
-/// Returns whether `name` has a hold.
+/// Returns whether `name` has a hold. `is_new` says that the caller has just made that hold.
 async fn check_once(
     node: &ClusterHost,
     catalogue: &Catalogue,
     name: &NodeName,
+    is_new: bool,
 ) -> Result<bool, Problem> {
     let marks = catalogue
         .marks()
@@ -171,9 +171,10 @@ async fn check_once(
         let detail = format!("{name} is no member and no voter: see `purlin members`");
         return Err(Problem::new(StatusCode::NOT_FOUND, "no_member", "No such member", detail));
     }
-    // The maker of a later hold sees this one, and withdraws.
+    // The maker of a hold just after a new one sees that one, and withdraws.
     let own = marks.get(&(name.clone(), Mark::Stop));
-    let others = BTreeSet::from_iter(held(&marks, own.copied().unwrap_or(u64::MAX)));
+    let others =
+        BTreeSet::from_iter(held(&marks, own.copied().filter(|_| is_new).unwrap_or(u64::MAX)));
     stopping.extend(others.iter().cloned());
     stopping.remove(name);
     let Some(mut why) = groups.iter().find_map(|group| group.needs(name, &stopping)).or(global)

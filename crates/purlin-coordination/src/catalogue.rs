@@ -94,6 +94,8 @@ struct Inner {
     /// Set when `main` is opened, which needs the catalogue as its registrar.
     kv: OnceLock<Kv>,
     copy: watch::Sender<Arc<LocalCopy>>,
+    /// Whether the last write of the copy has failed, as on a full disk.
+    is_copy_unsaved: AtomicBool,
     /// Held while the copy is replaced, so that an older one cannot overwrite a newer one.
     refreshing: tokio::sync::Mutex<()>,
     votes: watch::Sender<Votes>,
@@ -149,6 +151,7 @@ impl Catalogue {
             first_voters: host.settings().list("raft.voters").len(),
             kv: OnceLock::new(),
             copy: watch::Sender::new(Arc::new(copy)),
+            is_copy_unsaved: AtomicBool::new(false),
             refreshing: tokio::sync::Mutex::default(),
             votes: watch::Sender::new(Votes::default()),
             has_refused_main: AtomicBool::new(false),
@@ -177,6 +180,7 @@ impl Catalogue {
                 () = Box::pin(catalogue.watch_foundings(&main)) => {}
                 () = Box::pin(catalogue.keep(&main)) => {}
                 () = Box::pin(catalogue.pilot()) => {}
+                () = Box::pin(catalogue.pilot_global()) => {}
                 () = Box::pin(catalogue.follow_main()) => {}
                 () = Box::pin(catalogue.compare_states(scrub_every)) => {}
             }
@@ -194,6 +198,14 @@ impl Catalogue {
     #[must_use]
     pub fn has_record(&self, group: &str) -> bool {
         self.copy().groups.contains_key(group)
+    }
+
+    /// Lists the users' groups in this node's copy, each with its voters.
+    #[must_use]
+    pub fn users_groups(&self) -> Vec<(String, plan::Names)> {
+        let copy = self.copy();
+        let own = copy.groups.iter().filter(|(group, _)| self.owner(group).is_none());
+        own.map(|(group, it)| (group.clone(), it.voters.keys().cloned().collect())).collect()
     }
 
     /// Returns the number of recoveries that this node's log of `group` has been through.

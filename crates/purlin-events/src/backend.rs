@@ -32,6 +32,11 @@ pub(crate) trait Backend: std::any::Any + Send + Sync {
     /// Returns the scope's size.
     fn info(&self, age: Freshness) -> Answer<'_, ScopeInfo>;
 
+    /// Whether a recovery can lose commits, so that the versions of records repeat.
+    fn is_recoverable(&self) -> bool {
+        false
+    }
+
     /// Returns the greatest position that any reader can have received.
     fn last_position(&self) -> Answer<'_, u64> {
         Box::pin(async { Ok(self.info(Freshness::Latest).await?.head) })

@@ -7,6 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use purlin_backend::{FirstUse, GroupManager, Record, StoreKind, StoreSpec};
+use purlin_consensus::OnDisk;
 use purlin_host::{
     Alarm, Backup, BoxError, Capability, Facts, Grant, GroupMembers, Host, Metric, Objection,
     Reserved, Service, StopPhase,
@@ -17,6 +18,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     EventStore,
+    machine::{EventMachine, raise_tokens},
     spread::Spread,
     store::{Inner, Runtime, Source},
 };
@@ -162,6 +164,7 @@ impl Capability for EventsCapability {
             runtime: Arc::new(runtime),
         }));
         if let Source::Replicated(manager) = &store.0.source {
+            manager.raise_after_recovery::<OnDisk<EventMachine>>(raise_tokens);
             let store = Arc::downgrade(&store.0);
             manager.serve_instances(move |name| {
                 let is_valid = crate::limits::check_name("scope", name).is_ok();

@@ -34,6 +34,16 @@ const IDS: u8 = b'i';
 const RECORDS: u8 = b'r';
 const REVISION: u8 = b'v';
 
+/// The record that a recovery writes. Its number replaces each lower base of a subscription's tokens.
+pub(crate) const TOKEN_FLOOR: &str = "f/tokens";
+
+/// Returns the command that raises the fencing tokens of all subscriptions above `floor`.
+pub(crate) fn raise_tokens(floor: u64) -> ByteVec {
+    let mut commit = Commit::default();
+    commit.put(TOKEN_FLOOR.to_owned(), &floor);
+    encode(&Command::<Bytes>::Commit(commit)).into()
+}
+
 /// The machine of each scope's group.
 #[derive(Debug)]
 pub(crate) struct EventMachine;

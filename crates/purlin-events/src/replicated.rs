@@ -69,6 +69,10 @@ pub(crate) fn decode_page(answer: Bytes) -> Option<RawPage> {
 }
 
 impl Backend for Replicated {
+    fn is_recoverable(&self) -> bool {
+        true
+    }
+
     fn append(&self, command: AppendCommand) -> Answer<'_, Appended> {
         Box::pin(self.execute(Command::Append(command)))
     }

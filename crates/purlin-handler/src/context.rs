@@ -15,7 +15,16 @@ use crate::{
 
 /// The state of the handlers of Purlin's own fronts.
 #[derive(Debug, Clone)]
-pub struct Context(Arc<Shared>, Arc<Mutex<Arc<CancellationToken>>>);
+pub struct Context(Arc<Shared>, Arc<Mutex<CutOff>>);
+
+/// The tokens that are cancelled while the node is cut off. Their references count the waiting requests.
+#[derive(Debug, Default)]
+struct CutOff {
+    /// Cancelled when the node loses the majority.
+    began: Arc<CancellationToken>,
+    /// Also cancelled at each later check.
+    lasts: Arc<CancellationToken>,
+}
 
 /// What a server gives to its handlers.
 #[derive(Debug)]
@@ -81,18 +90,52 @@ impl Context {
     /// As [`Context::open_stream`], for a stream that follows a Raft group. It ends when this node is
     /// cut off from the majority, because it would look open and deliver nothing.
     pub fn open_group_stream(&self) -> Result<EventStream, Problem> {
-        Ok(self.open_stream()?.until_cut_off(Arc::clone(&self.1.lock())))
+        Ok(self.open_stream()?.until_cut_off(Arc::clone(&self.1.lock().began)))
     }
 
-    /// Whether a stream of [`Context::open_group_stream`] is open.
+    /// As [`Context::open_group_stream`] for the group `main`. It also ends if it opens on a node that is
+    /// already cut off.
+    pub fn open_main_stream(&self) -> Result<EventStream, Problem> {
+        Ok(self.open_stream()?.until_cut_off(Arc::clone(&self.1.lock().lasts)))
+    }
+
+    /// Waits for `waiting`, or returns `None` if the server stops. While this node is cut off, `read` is
+    /// repeated, and its error ends the wait. The store may have another majority, or be a database.
+    pub async fn long_poll<T, F: Future<Output = Result<(), Problem>>>(
+        &self,
+        waiting: impl Future<Output = T>,
+        read: impl Fn() -> F,
+    ) -> Result<Option<T>, Problem> {
+        let is_lost = async {
+            loop {
+                let cut_off = Arc::clone(&self.1.lock().lasts);
+                cut_off.cancelled().await;
+                if let Err(problem) = Box::pin(read()).await {
+                    return problem;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            result = self.0.closing.run_until_cancelled(waiting) => Ok(result),
+            problem = is_lost => Err(problem),
+        }
+    }
+
+    /// Whether a stream or a long poll must learn that this node is cut off.
     #[must_use]
     pub fn has_group_streams(&self) -> bool {
-        Arc::strong_count(&self.1.lock()) > 1
+        let tokens = self.1.lock();
+        Arc::strong_count(&tokens.began) > 1 || Arc::strong_count(&tokens.lasts) > 1
     }
 
-    /// Ends the open streams of [`Context::open_group_stream`].
-    pub fn end_group_streams(&self) {
-        std::mem::take(&mut *self.1.lock()).cancel();
+    /// Ends the streams that need a majority. `is_new` is false if the last check had the same result.
+    pub fn end_group_streams(&self, is_new: bool) {
+        let mut tokens = self.1.lock();
+        std::mem::take(&mut tokens.lasts).cancel();
+        if is_new {
+            std::mem::take(&mut tokens.began).cancel();
+        }
     }
 }
 

@@ -412,10 +412,11 @@ impl TopicSource {
 impl Source for TopicSource {
     async fn fill(&mut self, frames: &mut Frames) -> Next {
         loop {
-            let Some(first) = self.subscription.recv().await else {
-                return Next::Ended(end_of(self.subscription.closed()));
-            };
-            self.write(frames, &first);
+            match self.subscription.recv_or_gap().await {
+                Ok(Some(first)) => self.write(frames, &first),
+                Ok(None) => return Next::Ended(end_of(self.subscription.closed())),
+                Err(missed) => frames.json("lag", None, &LagReport { missed }),
+            }
             if !frames.is_empty() {
                 break;
             }

@@ -120,7 +120,19 @@ impl Inbox {
 
     /// Records that this subscriber missed `messages` that were never sent or found its queue full.
     pub(crate) fn skip(&self, messages: u64) {
-        self.state.lock().queue.skip(messages);
+        let waker = {
+            let mut state = self.state.lock();
+            state.queue.skip(messages);
+            state.waker.take()
+        };
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+
+    /// See [`Queue::take_gap`].
+    pub(crate) fn take_gap(&self) -> u64 {
+        self.state.lock().queue.take_gap()
     }
 
     /// Like [`Inbox::push`], but waits while a push-back queue is full.

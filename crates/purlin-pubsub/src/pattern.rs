@@ -83,6 +83,18 @@ impl Pattern {
         levels.next().is_none()
     }
 
+    /// Whether any topic matches both patterns.
+    pub(crate) fn overlaps(&self, other: &Self) -> bool {
+        let (mut own, mut others) = (self.0.split('/'), other.0.split('/'));
+        loop {
+            match (own.next(), others.next()) {
+                (Some("**"), _) | (_, Some("**")) | (None, None) => return true,
+                (Some(a), Some(b)) if a == b || a == "*" || b == "*" => {}
+                _ => return false,
+            }
+        }
+    }
+
     pub(crate) fn text(&self) -> &Arc<str> {
         &self.0
     }

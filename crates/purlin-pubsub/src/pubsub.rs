@@ -55,6 +55,19 @@ pub struct PubSub {
     hub: Arc<Hub>,
 }
 
+#[doc(hidden)]
+impl PubSub {
+    /// Reports that `missed` messages of `pattern` were lost on their way to this cluster. Each of this
+    /// node's subscriptions that may have wanted them gets a gap, unless its metadata is `except`.
+    pub fn report_gap(&self, pattern: &Pattern, missed: u64, except: &str) {
+        for inbox in self.hub.inboxes() {
+            if inbox.pattern.overlaps(pattern) && *inbox.metadata != *except {
+                inbox.skip(missed);
+            }
+        }
+    }
+}
+
 impl PubSub {
     /// Creates a pubsub without a network, for tests and single-node programs. Code that uses it
     /// runs unchanged on a cluster.

@@ -237,6 +237,14 @@ impl<H> Queue<H> {
         self.lagged = self.lagged.saturating_add(messages);
     }
 
+    /// Takes the number of lost messages, if no message is queued that would report them.
+    pub(crate) fn take_gap(&mut self) -> u64 {
+        match self.entries.is_empty() {
+            true => std::mem::take(&mut self.gap).saturating_add(std::mem::take(&mut self.skipped)),
+            false => 0,
+        }
+    }
+
     /// Takes the oldest message, with the number lost directly before it. Freed credit is pushed to
     /// `released`.
     #[inline]

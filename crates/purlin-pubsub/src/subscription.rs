@@ -50,6 +50,19 @@ impl Subscription {
         coop::cooperative(std::future::poll_fn(|cx| self.inbox.poll_take_one(cx))).await
     }
 
+    /// As [`Subscription::recv`], but returns the number of lost messages if no message follows them.
+    #[doc(hidden)]
+    pub async fn recv_or_gap(&mut self) -> Result<Option<Delivery>, u64> {
+        let poll = |cx: &mut Context<'_>| match self.inbox.poll_take_one(cx) {
+            Poll::Ready(next) => Poll::Ready(Ok(next)),
+            Poll::Pending => match self.inbox.take_gap() {
+                0 => Poll::Pending,
+                missed => Poll::Ready(Err(missed)),
+            },
+        };
+        coop::cooperative(std::future::poll_fn(poll)).await
+    }
+
     /// Waits until at least one message is there, then appends up to `max` of them to `out` and
     /// returns how many. Zero means that the subscription has ended (or `max` is zero).
     ///

@@ -22,15 +22,15 @@ const REFUSALS_AFTER: Duration = Duration::from_millis(300);
 
 /// Ends the streams that need a majority when this node loses it. Never returns.
 ///
-/// A stream that opens afterwards has reached its own group, or a database, and stays.
+/// A stream of another store that opens afterwards has reached its own group, or a database, and stays.
 pub(crate) async fn end_streams(app: &App) {
     let mut was_cut_off = false;
     loop {
         sleep(CHECK_EVERY).await;
         if was_cut_off || app.context.has_group_streams() {
             let is_cut_off = groups::is_cut_off(app.host.node(), STREAMS_AFTER).await;
-            if is_cut_off && !was_cut_off {
-                app.context.end_group_streams();
+            if is_cut_off {
+                app.context.end_group_streams(!was_cut_off);
             }
             was_cut_off = is_cut_off;
         }

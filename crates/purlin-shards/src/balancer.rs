@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     ShardError,
+    copy::WRITE_BACK_WITHIN,
     directory::{Listed, Table},
     layout::Shard,
     shards::Inner,
@@ -89,21 +90,27 @@ impl Inner {
     }
 
     /// Finds the shards whose stage contradicts the table, because a recovery has kept more of one log than
-    /// of the other. Opens those that are frozen or being filled; the latter may lack keys.
+    /// of the other. Opens those that are paused, and copies the store if one is retired.
     async fn check_stages(&self, shards: &[Listed<'_>], survey: &Survey, memory: &mut Memory) {
         let before = std::mem::take(&mut memory.unusable_since);
         for it in shards.iter().filter(|it| it.layout.is_open) {
-            match survey.shards.get(&it.group).and_then(|led| led.closed) {
-                Some(Closed::Unusable) => {
-                    let since = before.get(&it.group).copied().unwrap_or_else(Instant::now);
-                    memory.unusable_since.insert(it.group.clone(), since);
+            let Some(closed) = survey.shards.get(&it.group).and_then(|led| led.closed) else {
+                continue;
+            };
+            let since = before.get(&it.group).copied().unwrap_or_else(Instant::now);
+            if !matches!(closed, Closed::Paused(_)) {
+                memory.unusable_since.insert(it.group.clone(), since);
+            }
+            let result = match closed {
+                _ if it.layout.next.is_some() => continue,
+                Closed::Paused(step) => self.reopen(it, step).await,
+                Closed::Retired if since.elapsed() >= WRITE_BACK_WITHIN => {
+                    self.copy_again(it).await
                 }
-                Some(Closed::Paused(step)) if it.layout.next.is_none() => {
-                    if let Err(error) = self.reopen(it, step).await {
-                        tracing::debug!(group = it.group, %error, "cannot open a shard; retrying");
-                    }
-                }
-                Some(Closed::Paused(_)) | None => {}
+                Closed::Retired | Closed::Unusable => continue,
+            };
+            if let Err(error) = result {
+                tracing::debug!(group = it.group, %error, "cannot open a shard; retrying");
             }
         }
     }
@@ -237,9 +244,16 @@ fn alarms(shards: &[Listed<'_>], survey: &Survey, memory: &Memory) -> Vec<Alarm>
         };
         let unusable = Vec::from_iter(store.iter().filter(is_unusable));
         if !unusable.is_empty() {
+            let is_lost = |it: &&Listed<'_>| {
+                survey.shards.get(&it.group).is_some_and(|it| it.closed == Some(Closed::Unusable))
+            };
+            let remedy = match unusable.iter().any(is_lost) {
+                true => "remove the store, and restore a backup",
+                false => "wait until the store has been copied again",
+            };
             let text = format!(
                 "{} of {id} does not serve its keys, because a recovery has lost a part of a re-shard: \
-                 remove the store, and restore a backup",
+                 {remedy}",
                 label(&unusable)
             );
             alarms.push(Alarm::error("shard_unavailable", text));

@@ -3,14 +3,20 @@
 //! Writes wait only while the last changes are copied. After any error the copy starts again as a new
 //! attempt, and the shards refuse the delayed commands of earlier attempts.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use purlin_consensus::hosted::decode_whole;
 use purlin_coordination::{
     Coordinator,
     client::{DEFAULT_TIMEOUT, RequestError},
-    machine::shard::{Batch, Control, Export, Import, Position, Shard, Stage, shard_of},
+    machine::shard::{
+        Batch, Control, Export, Import, Position, Shard, Stage, is_outdated, shard_of,
+    },
 };
 use purlin_services::error::Refused;
 use tokio::time::{Instant, sleep};
@@ -30,6 +36,8 @@ const CATCH_UP_ROUNDS: usize = 20;
 /// How long the copy waits for the slowest replicas of the new shards, and how often it asks.
 const REPLICAS_WITHIN: Duration = Duration::from_secs(10);
 const REPLICAS_PAUSE: Duration = Duration::from_millis(100);
+/// How long after a recovery the nodes have to write back a record that `main` has lost.
+pub(crate) const WRITE_BACK_WITHIN: Duration = Duration::from_secs(5);
 /// The steps of one attempt: 0 begins it, 1 freezes the old shards, 2 opens the new ones, 3 gives it up.
 const STEPS: u64 = 4;
 /// A key of `main`, whose value is a decimal number.
@@ -39,6 +47,8 @@ pub(crate) const REMOVED_TOKEN_KEY: &str = "raft/shard-token";
 pub(crate) struct Reader {
     shard: Coordinator,
     at: Position,
+    /// Whether a retired shard is read too. After the first batch, whether this one is retired.
+    is_retired: bool,
     pub(crate) is_complete: bool,
     /// The shard's revision and its last token, as of the last batch.
     pub(crate) counters: (u64, u64),
@@ -46,7 +56,8 @@ pub(crate) struct Reader {
 
 impl Reader {
     pub(crate) fn new(shard: Coordinator) -> Self {
-        Self { shard, at: Position::default(), is_complete: false, counters: (0, 0) }
+        let at = Position::default();
+        Self { shard, at, is_retired: false, is_complete: false, counters: (0, 0) }
     }
 
     pub(crate) fn has_all_keys(&self) -> bool {
@@ -54,14 +65,16 @@ impl Reader {
     }
 
     pub(crate) async fn next(&mut self, leases_for: Option<u32>) -> Result<Batch, ShardError> {
-        let (group, query) =
-            (self.shard.group(), Export { from: self.at.clone(), leases_for }.to_query());
+        let export =
+            Export { from: self.at.clone(), leases_for, if_retired: Some(self.is_retired) };
+        let (group, query) = (self.shard.group(), export.to_query());
         let answer =
             Box::pin(group.read(&query, DEFAULT_TIMEOUT)).await.map_err(RequestError::from)?;
         let failed = |why| ShardError::Unavailable(format!("the shard {} {why}", group.name()));
         let mut batch: Batch =
             decode_whole(&answer).map_err(|_empty| failed("is being re-sharded"))?;
         self.at = batch.next.take().ok_or_else(|| failed("changes faster than it is copied"))?;
+        self.is_retired = batch.is_retired == Some(true);
         (self.is_complete, self.counters) =
             (batch.is_complete, (batch.state.revision, batch.state.token));
         Ok(batch)
@@ -104,21 +117,25 @@ impl Inner {
         next: &Generation,
     ) -> Result<(), ShardError> {
         let is_wanted = |now: &Layout| now.next.as_ref() == Some(next);
-        let overtaken =
-            || ShardError::Unavailable("another change of the store came first".to_owned());
+        let recovery = self.catalogue.lost_revisions().await?.map_or(0, |lost| lost.end);
+        // The lost writes may have finished this re-shard, or begun other attempts with the same steps.
+        let is_torn = next.number < recovery;
+        if is_torn {
+            sleep(WRITE_BACK_WITHIN).await;
+        }
         let begun = self.change(&seen.id, |now, _| {
-            now.attempt += 1;
+            now.attempt = now.attempt.max(recovery) + 1;
             if is_wanted(now) { Ok(()) } else { Err(overtaken()) }
         });
         let layout = begun.await?;
         let failure = match layout.id.kind {
-            Kind::Keys => match Box::pin(self.copy(&layout, next)).await {
+            Kind::Keys => match Box::pin(self.copy(&layout, next, is_torn)).await {
                 Ok(()) => None,
                 Err(ShardError::Invalid(why)) => Some(why),
                 Err(error) => {
                     // Writes must not wait for the next attempt, which needs `main`.
                     if let Some(current) = &layout.current {
-                        self.set_stage(&layout, current, Stage::Open, 3).await.ok();
+                        self.set_stage(&layout, current, Stage::Open, step(&layout, 3)).await.ok();
                     }
                     Box::pin(self.form_again_if_abandoned(&layout, next)).await?;
                     return Err(error);
@@ -143,24 +160,35 @@ impl Inner {
         switched.await.map(drop)
     }
 
-    async fn copy(self: &Arc<Self>, layout: &Layout, next: &Generation) -> Result<(), ShardError> {
+    async fn copy(
+        self: &Arc<Self>,
+        layout: &Layout,
+        next: &Generation,
+        is_torn: bool,
+    ) -> Result<(), ShardError> {
+        let first = step(layout, 0);
+        if let Some(current) = &layout.current {
+            // An earlier attempt may have frozen them.
+            self.set_stage(layout, current, Stage::Open, first).await?;
+        }
+        if is_torn || !self.set_stage(layout, next, Stage::Filling, first).await?.is_empty() {
+            return Box::pin(self.replace_next(layout, next)).await;
+        }
+        let (targets, step) = (self.coordinators(layout, next)?, Some(first));
+        let mark = |token| Batch::mark(Import { step, token, ..Import::default() }, next.count());
         let Some(current) = &layout.current else {
-            self.set_stage(layout, next, Stage::Filling, 0).await?;
-            let (step, token) = (Some(layout.attempt * STEPS), self.removed_token().await?.0);
-            let batch =
-                Batch { state: Import { step, token, ..Import::default() }, ..Batch::default() };
-            return write(&self.coordinators(layout, next)?, batch, token > 0).await;
+            return write(&targets, mark(self.removed_token().await?.0), true).await;
         };
-        // An earlier attempt may have frozen them.
-        self.set_stage(layout, current, Stage::Open, 0).await?;
-        self.set_stage(layout, next, Stage::Filling, 0).await?;
-        let (targets, step) = (self.coordinators(layout, next)?, Some(layout.attempt * STEPS));
+        let reader = |shard| Reader { is_retired: true, ..Reader::new(shard) };
         let mut readers =
-            Vec::from_iter(self.coordinators(layout, current)?.into_iter().map(Reader::new));
+            Vec::from_iter(self.coordinators(layout, current)?.into_iter().map(reader));
         while !readers.iter().all(Reader::has_all_keys) {
             copy_round(&mut readers, &targets, step, None).await?;
         }
-        // A recovery may continue from any replica, and must not lose keys that are older than the copy.
+        write(&targets, mark(0), true).await?;
+        // The lost successors of a retired shard may have issued higher tokens and revisions.
+        let floor = if readers.iter().any(|it| it.is_retired) { self.clock_floor() } else { 0 };
+        // A recovery may continue from any replica, and loses the shard if that one lacks the mark.
         let (until, mut copied) = (Instant::now() + REPLICAS_WITHIN, BTreeMap::new());
         while !self.is_replicated(layout.groups(next), &mut copied).await && Instant::now() < until
         {
@@ -174,9 +202,12 @@ impl Inner {
             }
         }
         if !purlin_core::sabotage::is_active("copy-without-freeze") {
-            self.set_stage(layout, current, Stage::Frozen, 1).await?;
+            let refusing = self.set_stage(layout, current, Stage::Frozen, first + 1).await?;
+            if refusing.into_iter().any(|at| !readers[at].is_retired) {
+                return Err(overtaken());
+            }
         }
-        let (mut revision, mut token) = (0, 0);
+        let (mut revision, mut token) = (floor, floor);
         while !readers.is_empty() {
             copy_round(&mut readers, &targets, step, Some(next.count())).await?;
             for reader in readers.extract_if(.., |reader| reader.is_complete) {
@@ -185,6 +216,31 @@ impl Inner {
         }
         let state = Import { step, revision, token, ..Import::default() };
         write(&targets, Batch { state, ..Batch::default() }, true).await
+    }
+
+    /// Discards `next`, whose shards a recovery has left in an unknown state. Always fails, because
+    /// this attempt is over.
+    async fn replace_next(&self, layout: &Layout, next: &Generation) -> Result<(), ShardError> {
+        let replaced = self.change(&layout.id, |now, revision| {
+            if now.attempt == layout.attempt && now.next.as_ref() == Some(next) {
+                now.discarded.extend(now.next.replace(next.renewed(revision)));
+            }
+            Ok(())
+        });
+        replaced.await?;
+        Err(overtaken())
+    }
+
+    /// Copies a store to new shards, because a recovery has lost the successors of its retired ones.
+    pub(crate) async fn copy_again(&self, seen: &Listed<'_>) -> Result<(), ShardError> {
+        tracing::warn!(group = seen.group, "copying a store again whose re-shard was lost");
+        let begun = self.change(&seen.layout.id, |now, revision| {
+            if now == seen.layout {
+                now.next = Some(seen.generation.renewed(revision));
+            }
+            Ok(())
+        });
+        Box::pin(begun).await.map(drop)
     }
 
     /// Lets `next` form again if a recovery has found no copy of one of its shards, and deleted its record.
@@ -215,10 +271,10 @@ impl Inner {
         first: &mut BTreeMap<String, u64>,
     ) -> bool {
         let survey = self.survey(&self.directory().table).await;
-        let logs =
-            groups.into_iter().filter_map(|group| Some((survey.shards.get(&group)?.log?, group)));
-        let behind = logs
-            .map(|((last, everywhere), group)| everywhere < *first.entry(group).or_insert(last));
+        let behind = groups.into_iter().map(|group| {
+            let log = survey.shards.get(&group).and_then(|it| it.log);
+            log.is_none_or(|(last, everywhere)| everywhere < *first.entry(group).or_insert(last))
+        });
         behind.filter(|is_behind| *is_behind).count() == 0
     }
 
@@ -236,6 +292,11 @@ impl Inner {
         Ok(Box::pin(shard.control(&open)).await?)
     }
 
+    /// Returns the Unix time in microseconds, which is above all tokens and revisions.
+    fn clock_floor(&self) -> u64 {
+        self.rpc.clock().wall().as_millis().saturating_mul(1_000)
+    }
+
     /// Returns the last fencing token of all removed stores, and the version of its key.
     async fn removed_token(&self) -> Result<(u64, u64), ShardError> {
         let entry = Box::pin(self.main.kv().get(REMOVED_TOKEN_KEY)).await?.entry;
@@ -243,16 +304,19 @@ impl Inner {
         Ok(entry.map_or((0, 0), |it| (token(&it.value).unwrap_or(0), it.version)))
     }
 
-    /// Stops the writes of a removed store, and records its last token, above which later stores begin. A shard
-    /// without a majority is left out.
+    /// Stops the writes of a removed store, and records its last token, above which later stores begin. The clock
+    /// stands in for a shard that cannot be read.
     pub(crate) async fn keep_last_token(
         &self,
         layout: &Layout,
         current: &Generation,
     ) -> Result<(), ShardError> {
-        self.set_stage(layout, current, Stage::Frozen, STEPS).await.ok();
+        self.set_stage(layout, current, Stage::Frozen, step(layout, STEPS)).await.ok();
         let read = |shard| async move {
-            Reader::new(shard).next(None).await.map_or(0, |it| it.state.token)
+            Reader::new(shard)
+                .next(None)
+                .await
+                .map_or_else(|_| self.clock_floor(), |it| it.state.token)
         };
         let shards = stream::iter(self.coordinators(layout, current).unwrap_or_default());
         let tokens: Vec<_> = shards.map(read).buffer_unordered(AT_ONCE).collect().await;
@@ -264,21 +328,42 @@ impl Inner {
         Ok(())
     }
 
-    /// Sends `stage` to every shard, also after one has failed. `offset` is the step within the attempt.
-    pub(crate) async fn set_stage(
+    /// Retires the old shards of `layout`, and opens `current`.
+    pub(crate) async fn switch(
+        &self,
+        layout: &Layout,
+        current: &Generation,
+    ) -> Result<(), ShardError> {
+        let step = step(layout, 2);
+        // After a recovery, a shard may have seen a later step. It refuses the last one only if it is retired.
+        if let Some(previous) = &layout.previous
+            && !self.set_stage(layout, previous, Stage::Retired, step).await?.is_empty()
+        {
+            self.set_stage(layout, previous, Stage::Retired, Shard::LAST_STEP).await?;
+        }
+        // The balancer finds a shard that refuses to open.
+        self.set_stage(layout, current, Stage::Open, step).await.map(drop)
+    }
+
+    /// Sends `stage` to every shard, also after one has failed. Returns the shards that refuse it.
+    async fn set_stage(
         &self,
         layout: &Layout,
         generation: &Generation,
         stage: Stage,
-        offset: u64,
-    ) -> Result<(), ShardError> {
-        let (count, step) = (generation.count(), layout.attempt * STEPS + offset);
+        step: u64,
+    ) -> Result<BTreeSet<usize>, ShardError> {
+        let count = generation.count();
         let send = |(index, shard): (u32, Coordinator)| async move {
-            Box::pin(shard.control(&Control::Become(Shard { index, count, stage, step }))).await
+            let change = Control::Become(Shard { index, count, stage, step });
+            match Box::pin(shard.control(&change)).await {
+                Err(error) if error.refused().is_some_and(is_outdated) => Ok(Some(index as usize)),
+                result => result.map(|()| None),
+            }
         };
         let shards = stream::iter((0..).zip(self.coordinators(layout, generation)?));
         let results: Vec<_> = shards.map(send).buffer_unordered(4 * AT_ONCE).collect().await;
-        Ok(results.into_iter().collect::<Result<(), _>>()?)
+        Ok(results.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?)
     }
 
     pub(crate) fn coordinators(
@@ -293,6 +378,15 @@ impl Inner {
         };
         layout.groups(generation).into_iter().map(open).collect()
     }
+}
+
+/// Returns the step with this `offset` in the current attempt.
+fn step(layout: &Layout, offset: u64) -> u64 {
+    layout.attempt * STEPS + offset
+}
+
+fn overtaken() -> ShardError {
+    ShardError::Unavailable("another change of the store came first".to_owned())
 }
 
 /// Copies one batch of each shard.

@@ -218,6 +218,11 @@ impl Generation {
         Self { number, is_formed: false, shards: voters.into_iter().map(shard).collect() }
     }
 
+    /// Returns a new generation with the same voters.
+    pub(crate) fn renewed(&self, number: u64) -> Self {
+        Self::new(number, self.shards.iter().map(|shard| shard.voters.clone()).collect())
+    }
+
     pub(crate) fn count(&self) -> u32 {
         u32::try_from(self.shards.len()).unwrap_or(u32::MAX)
     }

@@ -8,7 +8,6 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use futures_util::{StreamExt as _, stream};
 use purlin_consensus::ManageError;
 use purlin_coordination::catalogue::plan::{HostState, Plan};
-use purlin_coordination::machine::shard::Stage;
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -133,10 +132,7 @@ impl Inner {
 
     async fn open(&self, layout: &Layout, current: &Generation) -> Result<(), ShardError> {
         if layout.id.kind == Kind::Keys {
-            if let Some(previous) = &layout.previous {
-                self.set_stage(layout, previous, Stage::Retired, 2).await?;
-            }
-            self.set_stage(layout, current, Stage::Open, 2).await?;
+            Box::pin(self.switch(layout, current)).await?;
         }
         let opened = self.change(&layout.id, |now, _| {
             if now.attempt == layout.attempt {

@@ -21,6 +21,7 @@ use purlin_coordination::{
     },
 };
 use purlin_core::Advice;
+use purlin_host::BoxFuture;
 use purlin_services::{
     LockService,
     error::{CommandError, ReadError, Refused},
@@ -176,7 +177,22 @@ impl Store {
     /// [`KvError::Ask`].
     #[purlin_macros::compiled_once]
     pub async fn lease(&self, name: &str, ttl: Duration, owner: &str) -> Result<KvLease, KvError> {
-        self.on(name, |shard| async move { shard.kv().lease(ttl, owner).await }).await
+        self.on(name, |shard| async move {
+            let (inner, name) = (Arc::downgrade(&self.inner), Arc::clone(&self.name));
+            let revoke = move |lease, within| -> BoxFuture<'static, ()> {
+                let store =
+                    inner.upgrade().map(|inner| Self { inner, name: Arc::clone(&name), within });
+                Box::pin(async move {
+                    if let Some(store) = store
+                        && let Err(error) = store.revoke_lease(lease).await
+                    {
+                        tracing::debug!(lease, %error, "could not revoke a lease; it will expire");
+                    }
+                })
+            };
+            shard.kv().lease_in_shard(ttl, owner, Box::new(revoke)).await
+        })
+        .await
     }
 
     /// Acquires the lock `name` exclusively, as [`Locks::lock`](purlin_coordination::client::Locks::lock)

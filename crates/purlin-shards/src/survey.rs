@@ -51,18 +51,21 @@ pub(crate) struct Led {
 /// The state of a shard of keys that is not open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Closed {
-    /// It is being filled or is frozen, since this step.
+    /// It is frozen or receives the last changes, since this step.
     Paused(u64),
-    /// It is retired, or has never been filled.
+    /// It has its keys, but can only be copied.
+    Retired,
+    /// It lacks keys.
     Unusable,
 }
 
 impl Closed {
     fn of(machine: &Coordination) -> Option<Self> {
-        match machine.shard().map(|it| (it.stage, it.step)) {
+        match machine.shard().filter(|_| machine.has_old_keys()).map(|it| (it.stage, it.step)) {
             Some((Stage::Open, _)) => None,
             Some((Stage::Filling | Stage::Frozen, step)) => Some(Self::Paused(step)),
-            Some((Stage::Retired, _)) | None => Some(Self::Unusable),
+            Some((Stage::Retired, _)) => Some(Self::Retired),
+            None => Some(Self::Unusable),
         }
     }
 }

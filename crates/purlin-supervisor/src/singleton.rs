@@ -39,7 +39,7 @@ const RELEASE_WITHIN: Duration = Duration::from_secs(1);
 pub struct SingletonRun {
     /// The singleton's name.
     pub name: Arc<str>,
-    /// The fencing token. For a fenced singleton it exceeds every earlier token. For an eventual
+    /// The fencing token. For a fenced singleton it exceeds those of all earlier fenced runs. For an eventual
     /// singleton it exceeds every token known to the node that started it.
     pub token: u64,
 }

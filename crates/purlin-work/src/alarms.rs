@@ -5,13 +5,15 @@ use std::{collections::BTreeMap, fmt::Display, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use purlin_core::Instant;
 use purlin_host::Alarm;
-use purlin_work_engine::Command;
+use purlin_work_engine::{Command, Query, QueryResult, RefusalKind};
 
-use crate::Work;
+use crate::{Work, WorkError};
 
 /// The alarms of one code that are listed. The rest are only counted.
 const NAMED_MAX: usize = 5;
 const STORE: &str = "job_store";
+/// The subject of the alarm of a store that refuses new jobs.
+const FULL: &str = "full";
 /// How long the store must fail before that is an alarm. It covers an election.
 const ALARM_AFTER: Duration = Duration::from_secs(5);
 const PROBE_WITHIN: Duration = Duration::from_millis(300);
@@ -111,10 +113,32 @@ impl Work {
         }
     }
 
+    /// Raises the alarm of a full store if `error` suggests one. The next probe checks it.
+    pub(crate) fn note_refusal(&self, error: &WorkError) {
+        if let WorkError::Refused(it) = error
+            && it.kind == RefusalKind::Full
+            && it.message.starts_with("the job store is full")
+        {
+            self.alarms().set(STORE, FULL, Some(error.to_string()));
+        }
+    }
+
+    /// Whether the store has used nearly all of a limit. A large request can be refused long before.
+    async fn is_full(&self) -> bool {
+        let status = tokio::time::timeout(PROBE_WITHIN, self.query(Query::Status)).await;
+        let Ok(Ok(QueryResult::Status(it))) = status else { return false };
+        let usage = [(it.jobs, it.capacity.jobs_max), (it.bytes, it.capacity.bytes_max)];
+        usage.into_iter().any(|(used, most)| used >= most - most / 20)
+    }
+
     /// Sends a command without effect if the store has an alarm, which a success clears. A node
     /// without workers would otherwise keep the alarm until its next enqueue.
     pub(crate) async fn probe_failed_store(&self) {
-        let has_alarm = self.alarms().0.lock().keys().any(|(code, _)| *code == STORE);
+        let has = |subject: &str| self.alarms().0.lock().contains_key(&(STORE, subject.to_owned()));
+        if has(FULL) && !self.is_full().await {
+            self.alarms().set(STORE, FULL, None);
+        }
+        let has_alarm = has("");
         if has_alarm {
             drop(tokio::time::timeout(PROBE_WITHIN, self.execute(Command::raise_tokens(0))).await);
         }

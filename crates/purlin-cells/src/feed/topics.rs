@@ -26,6 +26,8 @@ use crate::{CellError, gateway::Gateway, wire};
 const ORIGIN: &str = "purlin-cell";
 /// The header of the first message after missed ones: their number, or `unknown`.
 const GAP: &str = "purlin-gap";
+/// The metadata of an outbox's subscription.
+const EXPORTER: &str = "export to other cells";
 /// A cell that is away for longer than this many bytes misses the oldest messages.
 const BUFFER_BYTES_MAX: usize = 16 << 20;
 const MESSAGE_OVERHEAD: usize = 128;
@@ -104,8 +106,7 @@ impl Outbox {
         let options = SubscribeOptions::new(Overflow::DropOldest)
             .messages_max(1 << 16)
             .bytes_max(BUFFER_BYTES_MAX);
-        let subscription =
-            pubsub.subscribe_with(pattern, options.metadata("export to other cells"));
+        let subscription = pubsub.subscribe_with(pattern, options.metadata(EXPORTER));
         let mut subscription = subscription.map_err(CellError::unavailable)?;
         let (pattern, buffer) =
             (subscription.pattern().clone(), Arc::new(watch::Sender::new(Buffer::default())));
@@ -118,6 +119,22 @@ impl Outbox {
         });
         let id = gateway.rng.lock().next_u64();
         Ok(Arc::new(Self { id, pattern, pubsub, buffer, sent: Mutex::default(), _reader: reader }))
+    }
+
+    /// Gives a gap to this cell's subscribers of the pattern, on all nodes that reply.
+    #[purlin_macros::compiled_once]
+    async fn report_gap(&self, gateway: &Gateway, missed: u64) {
+        if missed == 0 {
+            return;
+        }
+        self.pubsub.report_gap(&self.pattern, missed, EXPORTER);
+        let view = gateway.local.cluster().view();
+        let others = view.members.iter().filter(|it| it.is_reachable() && it.id != view.me);
+        let (others, gap) = (
+            others.map(|it| it.name().clone()).collect(),
+            (self.pattern.as_str().to_owned(), missed),
+        );
+        gateway.local.call_each(others, wire::MISSED, &gap, PUBLISH_WITHIN).await;
     }
 
     pub(super) fn has_loop(&self) -> bool {
@@ -161,6 +178,15 @@ impl Outbox {
     }
 }
 
+/// Handles [`wire::MISSED`].
+pub(crate) fn report_gap(host: &purlin_host::WeakHost, pattern: &str, missed: u64) {
+    if let Some((host, pattern)) = host.upgrade().zip(Pattern::parse(pattern).ok())
+        && let Ok(pubsub) = host.get::<PubSubCapability>()
+    {
+        pubsub.report_gap(&pattern, missed, EXPORTER);
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Sink {
     cursor: Option<Cursor>,
@@ -176,12 +202,19 @@ impl Sink {
 
     pub(super) async fn apply(
         &mut self,
+        gateway: &Gateway,
         outbox: &Outbox,
         (export, cell): &Link,
         body: &[u8],
     ) -> Result<(), CellError> {
         let (cursor, page): (Cursor, Vec<Carried>) = wire::decode(body)?;
-        self.has_unknown_gap |= self.cursor.replace(cursor).is_some_and(|(id, _)| id != cursor.0);
+        let is_replaced = self.cursor.replace(cursor).is_some_and(|(id, _)| id != cursor.0);
+        self.has_unknown_gap |= is_replaced;
+        // The header reaches only the subscribers of one topic, and only with a later message.
+        let missed =
+            page.iter().map(|it| it.missed).fold(u64::from(is_replaced), u64::saturating_add);
+        outbox.report_gap(gateway, missed).await;
+        let mut refused = 0;
         let count = |missed| {
             let labels = [("export", export.clone()), ("cell", cell.clone())];
             metrics::counter!("purlin_cells_missed_messages_total", &labels).increment(missed);
@@ -205,8 +238,10 @@ impl Sink {
             } else {
                 outbox.buffer.send_modify(|buffer| buffer.repeats += 1);
                 self.missed += count(1);
+                refused += 1;
             }
         }
+        outbox.report_gap(gateway, refused).await;
         Ok(())
     }
 }

@@ -14,10 +14,9 @@ use purlin_coordination::catalogue::{GLOBAL, GlobalGroup, Majority, Mark, Survey
 use purlin_core::NodeName;
 use purlin_host::{BoxFuture, Objection};
 use purlin_net::{CallError, Method};
-use tokio::time::timeout;
 
 use super::Gateway;
-use crate::config::gateway_name;
+use crate::config::{gateway_name, node_of};
 
 /// Returns a gateway's log of the global group, and whether that gateway is about to stop.
 pub(super) const VOTE: Method<(), (Option<Replica>, bool)> = Method::new("purlin-cells.vote");
@@ -34,9 +33,8 @@ impl Gateway {
     }
 
     pub(super) async fn vote(&self) -> (Option<Replica>, bool) {
-        let marks = timeout(HOLDS_WITHIN, self.catalogue.marks()).await.ok().and_then(Result::ok);
-        let is_held =
-            marks.is_some_and(|it| it.contains_key(&(self.group.node().clone(), Mark::Stop)));
+        let marks = self.catalogue.known_marks(HOLDS_WITHIN).await;
+        let is_held = marks.contains_key(&(self.group.node().clone(), Mark::Stop));
         (self.global_replica(), is_held || self.catalogue.will_drain())
     }
 
@@ -146,11 +144,27 @@ impl GlobalGroup for Gateway {
         })
     }
 
+    fn cell_voters(&self) -> BTreeSet<NodeName> {
+        let voters =
+            if self.active().is_some() && self.has_joined() { self.voters() } else { Vec::new() };
+        voters.iter().filter_map(|it| node_of(it, &self.config.name)).collect()
+    }
+
     fn retire<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<(), ManageError>> {
         Box::pin(async move {
+            // The new voters are made from this list, so a stale or joint one would undo another change.
+            let within = REPLY_WITHIN.max(self.config.round_trip_max * 10);
+            let is_current = self.read_directory(within).await.is_ok();
             let mut voters = BTreeSet::from_iter(self.voters());
             let name = gateway_name(&self.config.name, node.as_str());
             let Some(name) = name.ok().filter(|name| voters.contains(name)) else { return Ok(()) };
+            if !is_current {
+                return Err(ManageError::NoQuorum(GLOBAL.to_owned()));
+            }
+            if self.global_replica().is_some_and(|it| it.voters.len() > 1) {
+                let why = "the voters of the global group are changing: repeat, or run `purlin cells voters`";
+                return Err(ManageError::Refused(why.to_owned()));
+            }
             let refused = || {
                 ManageError::Refused(format!(
                     "{name} votes in the global group, and no other gateway of its cell can take the vote: \
@@ -159,7 +173,13 @@ impl GlobalGroup for Gateway {
             };
             let federation = self.federation().map_err(|_starting| refused())?;
             let gateways = federation.gateways(&self.config.name, None);
-            let successor = gateways.iter().find(|it| !voters.contains(it.name()));
+            let marks = self.catalogue.known_marks(HOLDS_WITHIN).await;
+            let stays = |gateway: &NodeName| {
+                node_of(gateway, &self.config.name)
+                    .is_some_and(|it| !marks.contains_key(&(it, Mark::Removal)))
+            };
+            let successor =
+                gateways.iter().find(|it| !voters.contains(it.name()) && stays(it.name()));
             voters.insert(successor.ok_or_else(refused)?.name().clone());
             voters.remove(&name);
             federation.raft.set_members(GLOBAL, &voters, &BTreeSet::new(), CHANGE_WITHIN).await

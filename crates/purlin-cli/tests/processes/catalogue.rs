@@ -355,6 +355,7 @@ fn a_node_without_a_majority_ends_its_watches_and_sends_clients_elsewhere() {
     assert!(watch.any(|line| line == "event: ready"));
     [2, 3].into_iter().for_each(|node| cluster.signal(node, Signal::SIGKILL));
     assert!(watch.any(|line| line.contains(r#""reason":"cut_off""#)));
+    assert!(lines("/v1/kv-watch?from=0").any(|line| line.contains(r#""reason":"cut_off""#)));
     assert!(lines("/v1/kv/a").any(|line| line.contains(r#""advice":"retry_elsewhere""#)));
 }
 
@@ -407,4 +408,12 @@ fn a_node_opens_its_recorded_groups_without_the_files_that_name_its_stores() {
     cluster.start_node(1);
     wait_until_ready(&cluster, 1);
     assert!(run(&cluster, 1, "jobs ls").1.contains("remind"));
+}
+
+#[test]
+fn a_removal_does_not_count_on_a_node_with_a_hold() {
+    let cluster = Cluster::start(3);
+    wait_for(&cluster, 3, "safe-to-stop n1 --hold 5m", 0, "");
+    let (code, text) = run(&cluster, 3, "drain n2 --remove");
+    assert!(code == Some(1) && text.contains("until a hold has ended"), "{text}");
 }

@@ -101,6 +101,7 @@ impl Engine {
         }
         let voting: BTreeSet<u64> = voters.iter().map(|name| ids[name]).collect();
         if *members.get_joint_config() != [voting.clone()] {
+            self.majority_caught_up(&voting).await;
             let changed = self.step(term, ChangeMembers::ReplaceAllVoters(voting)).await;
             self.changed(changed, &members).await?;
         }
@@ -215,6 +216,28 @@ impl Engine {
                 let matched = logs.get(&id).copied().flatten().map(|id| id.index);
                 let lacks = next(metrics.last_log_index).saturating_sub(next(matched));
                 if lacks <= self.0.config.lag_max() {
+                    return;
+                }
+            }
+            if changes.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Waits until a majority of `voters` has all present entries, or this node loses leadership. A few
+    /// entries can hold gigabytes, and nothing would commit while a needed voter copies them.
+    async fn majority_caught_up(&self, voters: &BTreeSet<u64>) {
+        let mut changes = self.0.raft.metrics();
+        let last = changes.borrow_watched().last_log_index;
+        loop {
+            {
+                let metrics = changes.borrow_and_update();
+                let Some(logs) = &metrics.replication else { return };
+                let has_all = |id: &&u64| {
+                    **id == self.0.id || logs.get(*id).copied().flatten().map(|it| it.index) >= last
+                };
+                if voters.iter().filter(has_all).count() * 2 > voters.len() {
                     return;
                 }
             }

@@ -254,13 +254,19 @@ fn choose(
     older: &Path,
     first: u64,
 ) -> io::Result<(SnapshotCheck, Option<StoredSnapshot>)> {
+    const EIO: i32 = 5;
     let usable = |stored: &StoredSnapshot| {
         let meta = decode_meta(&stored.meta).ok();
         meta.is_some_and(|meta| meta.last_log_id.map_or(0, |id| id.index + 1) >= first)
     };
     // Remove any partial file left by a crash.
     drop(disk.remove(&temp_path(path)));
-    let newest = disk::read(disk, path)?;
+    // A file with a bad sector counts as one that does not decode.
+    let read = |path: &Path| match disk::read(disk, path) {
+        Err(error) if error.raw_os_error() == Some(EIO) => Ok(Some(Vec::new())),
+        read => read,
+    };
+    let newest = read(path)?;
     if newest.is_none() && first == 0 {
         return Ok((SnapshotCheck::Intact, None));
     }
@@ -268,7 +274,7 @@ fn choose(
     if let Some(stored) = newest.and_then(|file| decode(file.into())).filter(usable) {
         return Ok((SnapshotCheck::Intact, Some(stored)));
     }
-    let before = disk::read(disk, older)?.and_then(|file| decode(file.into())).filter(usable);
+    let before = read(older)?.and_then(|file| decode(file.into())).filter(usable);
     if let Some(stored) = before {
         disk.rename(older, path)?;
         return Ok((SnapshotCheck::Older, Some(stored)));

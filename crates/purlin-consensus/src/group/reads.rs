@@ -120,10 +120,9 @@ impl GroupState {
         else {
             return false;
         };
-        if let Some((ended_at, is_confirmed)) = *last
-            && ended_at > called_at
-        {
-            return is_confirmed;
+        // A failure is not shared, because the other caller may have had less time.
+        if last.is_some_and(|(ended_at, is_confirmed)| is_confirmed && ended_at > called_at) {
+            return true;
         }
         let is_confirmed = self.has_quorum(deadline).await;
         *last = Some((Instant::now(), is_confirmed));

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | the log has every entry | replace the file and replay the log |
 //! | a majority works without this member | discard log and file, and rejoin as a new member |
-//! | otherwise | keep the file, which may be the only copy. Intact rows are served; a snapshot's group waits |
+//! | otherwise | keep the file, which may be the only copy. Intact rows are served; the group of an unreadable file waits |
 
 use std::{
     collections::BTreeSet,
@@ -62,10 +62,7 @@ impl Raft {
             }
             SnapshotCheck::Lost => {
                 let why = "the snapshot is damaged, and no majority can replace it";
-                if self.0.unusable.lock().insert(id) {
-                    tracing::error!(group, "{why}");
-                    tokio::spawn(replace_when_possible(Arc::downgrade(&self.0), id));
-                }
+                self.wait_for_majority(opening, why);
                 return Err(io::Error::new(io::ErrorKind::InvalidData, why));
             }
         }
@@ -73,19 +70,27 @@ impl Raft {
         Ok(())
     }
 
+    /// Leaves a group closed until its file can be replaced. Its log counts as blank meanwhile.
+    fn wait_for_majority(&self, opening: &Opening<'_>, why: &str) {
+        if self.0.unusable.lock().insert(opening.id) {
+            tracing::error!(group = opening.name, "{why}");
+            tokio::spawn(replace_when_possible(Arc::downgrade(&self.0), opening.id));
+        }
+    }
+
     pub(super) fn is_unusable(&self, id: u64) -> bool {
         self.0.unusable.lock().contains(&id)
     }
 
-    /// Returns one sentence for each group that waits for a new snapshot.
+    /// Returns one sentence for each group that waits for a new snapshot or file of rows.
     #[doc(hidden)]
     #[must_use]
     pub fn unusable_groups(&self) -> Vec<String> {
         let (unusable, groups) = (self.0.unusable.lock().clone(), self.0.groups.read());
         let text = |name: &str| {
             format!(
-                "the snapshot of group {name} is damaged or missing on this node, and its log is kept until \
-                 a majority of the other voters works: start them, or see `purlin recover`"
+                "the snapshot or the file of rows of group {name} is damaged or missing on this node, and its \
+                 log is kept until a majority of the other voters works: start them, or see `purlin recover`"
             )
         };
         unusable.iter().filter_map(|id| Some(text(&groups.get(id)?.group_state.name))).collect()
@@ -107,6 +112,7 @@ impl Raft {
         };
         let rows = |opened: Result<_, Fault>, damage| {
             let checkpoint = opened.map_err(io::Error::other)?;
+            self.0.unusable.lock().remove(&opening.id);
             Ok(OpenRows { checkpoint, damage, checker: (opening.kind.make)() })
         };
         let Some(why) = damage else { return rows(opened, None) };
@@ -121,6 +127,9 @@ impl Raft {
                 why,
                 "the file of rows is damaged, and no majority can replace it"
             );
+            if opened.is_err() && opening.previous.is_none() {
+                self.wait_for_majority(opening, "the group stays closed");
+            }
             return rows(opened, Some(why));
         }
         drop(opened);

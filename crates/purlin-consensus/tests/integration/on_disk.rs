@@ -344,6 +344,20 @@ async fn a_sole_voter_keeps_its_damaged_file() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sole_voter_without_its_file_starts_empty_only_through_a_recovery() {
+    let mut world = World::of(1, 1).await;
+    world.at(0).append("needle", 6).await;
+    world.at(0).purge().await;
+    world.cut_power(0).await;
+    world.disks[0].mount().remove(&rows_path()).unwrap();
+    world.start(0).await;
+    let raft = &world.at(0).node.raft;
+    assert_eq!(raft.unusable_groups().len(), 1);
+    raft.recover_all(&[("notes".to_owned(), None)]).await.remove(0).unwrap();
+    assert_eq!((world.at(0).append("needle", 1).await, raft.unusable_groups().len()), (1, 0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_that_reads_a_damaged_row_gets_no_reply() {
     let mut world = World::of(0, 1).await;
     world.scrub_every = Duration::from_secs(86_400);

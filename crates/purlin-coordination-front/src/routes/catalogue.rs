@@ -328,7 +328,7 @@ fn describe<'a>(step: &'a Step, survey: &Survey) -> (&'static str, Option<&'a No
                 "continues from entry {last} on {node}; later writes that only {gone} had are lost"
             );
             if step.group == MAIN {
-                text += ", and sequences can return their numbers again";
+                text += ", and each sequence skips 1,000,000 numbers";
             }
             ("recover", Some(node), text)
         }

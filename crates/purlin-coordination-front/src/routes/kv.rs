@@ -383,7 +383,7 @@ async fn watch(
     params: Params,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let mut stream = context.open_group_stream()?;
+    let mut stream = context.open_main_stream()?;
     let from = params.number("from", &(0..=u64::MAX))?;
     let resumed = last_event_id(&headers, "a revision", |id| id.parse().ok())?;
     let prefix = params.get("prefix").unwrap_or_default().to_owned();

@@ -282,7 +282,7 @@ async fn observe(
     State(context): State<Context>,
     Path(name): Path<String>,
 ) -> Result<Response, Problem> {
-    let stream = context.open_group_stream()?;
+    let stream = context.open_main_stream()?;
     let observer = coordinator(context.host())?.elections().observe(&name);
     Ok(stream.respond(LeaderSource { observer }))
 }

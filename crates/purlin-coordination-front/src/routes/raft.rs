@@ -124,6 +124,12 @@ async fn resume(
 async fn recover(
     ManageRequest { raft, request, .. }: ManageRequest<RaftRecoverRequest>,
 ) -> Result<Json<RaftRecoveryReport>, Problem> {
+    let is_blank = raft.status_of(&request.group).is_some_and(|it| it.last.is_none());
+    if is_blank && request.group.starts_with(Raft::PLACED_PREFIX) {
+        let why = "this node has no copy of the shard, and a shard cannot start empty: see `purlin recover`; \
+                   if no copy survives, remove the store and restore a backup";
+        return Err(manage_problem(ManageError::Refused(why.to_owned())));
+    }
     let recovery = raft.recover(&request.group, request.yes_lose).await.map_err(manage_problem)?;
     Ok(Json(RaftRecoveryReport::from(&recovery)))
 }

@@ -197,6 +197,9 @@ async fn keys(
     Ok(Json(report))
 }
 
+/// How long `main` has to answer when a watch resumes while a member is missing.
+const CUT_OFF_AFTER: std::time::Duration = std::time::Duration::from_millis(300);
+
 async fn watch(
     State(context): State<Context>,
     Path(name): Path<String>,
@@ -208,6 +211,10 @@ async fn watch(
     let given = given.map_err(|error| shard_problem(&error))?;
     let from = last_event_id(&headers, "a cursor", |id| id.parse().ok())?.or(given);
     let (store, prefix) = (open(&context, &name).await?, params.get("prefix").unwrap_or_default());
+    // A watch from a cursor sends no request, so it would not notice that the shards are out of reach.
+    if from.is_some() && Box::pin(crate::is_cut_off(context.host(), CUT_OFF_AFTER)).await {
+        store.watch(prefix, None).await.map_err(|error| kv_problem(&error))?;
+    }
     let mut watch = store.watch(prefix, from.as_ref()).await;
     let has_gap = matches!(watch, Err(KvError::Compacted(_)));
     if has_gap {

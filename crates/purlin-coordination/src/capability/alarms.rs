@@ -39,7 +39,14 @@ fn refusal(raft: &Raft, status: &GroupStatus) -> Option<Alarm> {
         ));
     }
     let usage = raft.opened::<Coordination>(name)?.stale(Coordination::usage).ok()?.value;
-    refused_keys(usage.keys, usage.kv_bytes).map(|why| alarm("group", &why))
+    let counts = [
+        ("leases", usage.leases, limits::LEASES_MAX),
+        ("locks", usage.resources, limits::RESOURCES_MAX),
+    ];
+    let full = counts.into_iter().find(|(_, count, most)| count >= most);
+    let full =
+        full.map(|(what, count, _)| format!("new {what}, because it has {count}: release some"));
+    refused_keys(usage.keys, usage.kv_bytes).or(full).map(|why| alarm("group", &why))
 }
 
 /// Says what a store of keys refuses at this size.

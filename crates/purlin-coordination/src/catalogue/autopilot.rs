@@ -4,10 +4,12 @@
 //! |---|---|---|
 //! | `main`, and users' groups that opt in | its leader | while the autopilot is on |
 //! | one that `purlin recover` has reduced to one voter | its leader | until it has its former size |
+//! | the global group | the active gateway of a dead voter's cell | while that cell's autopilot is on |
 //! | jobs, events and tables | the leader of `main` | whenever their members differ from those of `main` |
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
@@ -33,7 +35,9 @@ const STABLE_AFTER: Duration = Duration::from_secs(10);
 const CHECKS_BEFORE_MOVE: u32 = 3;
 /// The most groups that follow `main` at a time.
 const MOVES_MAX: usize = 4;
-/// The timeout of such a move. A new voter may need a snapshot first.
+/// The most users' groups that one leader moves at a time.
+const LED_MOVES_MAX: usize = 8;
+/// The timeout of a move that follows `main`. A new voter may need a snapshot first.
 const MOVE_WITHIN: Duration = Duration::from_secs(60);
 
 /// Whether each node is reachable, and since when this node has seen it so.
@@ -49,7 +53,7 @@ fn next_voters(hosts: &Hosts, now: &Members, size: usize, is_pinned: bool) -> Op
 impl Catalogue {
     /// Never returns.
     pub(super) async fn pilot(&self) {
-        let mut seen = Seen::new();
+        let (mut seen, mut moves) = (Seen::new(), BTreeMap::new());
         loop {
             sleep(PAUSE).await;
             let (copy, autopilot, wanted) = (self.copy(), self.autopilot(), self.wanted());
@@ -62,8 +66,12 @@ impl Catalogue {
                 autopilot.iter().flat_map(|it| it.groups.iter().map(String::as_str).chain([MAIN]));
             let groups =
                 BTreeSet::from_iter(managed.chain(wanted.iter().map(|(group, _)| group.as_str())));
+            let (mut counted, mut moving) = (Arc::clone(&copy), self.moving_groups(&mut moves));
             for group in groups {
                 let Some(status) = self.status_as_leader(group) else { continue };
+                if group != MAIN && moving.len() >= LED_MOVES_MAX && !moving.contains(group) {
+                    continue;
+                }
                 let manages =
                     autopilot.as_ref().filter(|it| group == MAIN || it.groups.contains(group));
                 let wanted = wanted.iter().find(|(name, _)| name == group).map(|(_, it)| it);
@@ -72,6 +80,47 @@ impl Catalogue {
                 let step = self.pilot_group(status, hosts, (wanted, &copy), dead_after.is_some());
                 if let Err(why) = Box::pin(step).await {
                     tracing::debug!(group, why, "a step of the autopilot failed");
+                }
+                if !Arc::ptr_eq(&counted, &self.copy()) {
+                    (counted, moving) = (self.copy(), self.moving_groups(&mut moves));
+                }
+            }
+        }
+    }
+
+    /// Lists the groups that this node leads, and whose move has begun and not ended. A move that has
+    /// lasted `MOVE_WITHIN` may be stuck, and delays no other. `began` keeps their times.
+    fn moving_groups(&self, began: &mut BTreeMap<String, Instant>) -> BTreeSet<String> {
+        let is_moving = |(group, it): &(String, Wanted)| {
+            it.step[0] != it.step[1]
+                && self.status_as_leader(group).is_some_and(|now| now.voters != it.step[1])
+        };
+        let mut before = std::mem::take(began);
+        for (group, _) in self.wanted().into_iter().filter(is_moving) {
+            let at = before.remove(&group).unwrap_or_else(Instant::now);
+            began.insert(group, at);
+        }
+        began.iter().filter(|(_, at)| at.elapsed() < MOVE_WITHIN).map(|it| it.0.clone()).collect()
+    }
+
+    /// Gives the global vote of a dead node to another gateway of its cell. Never returns.
+    pub(super) async fn pilot_global(&self) {
+        let mut seen = Seen::new();
+        loop {
+            sleep(PAUSE).await;
+            let mut before = std::mem::take(&mut seen);
+            let Some((global, autopilot)) = self.global().zip(self.autopilot()) else { continue };
+            let voters = global.cell_voters();
+            let mut hosts =
+                self.hosts_of(&voters, Some(autopilot.dead_after), &mut before, &mut seen);
+            let dead = |hosts: &Hosts| voters.iter().find(|it| hosts[*it].state == HostState::Gone);
+            if dead(&hosts).is_some()
+                && Box::pin(self.confirm(MAIN, &voters, &mut hosts)).await.is_ok()
+                && let Some(node) = dead(&hosts)
+            {
+                match global.retire(node).await {
+                    Ok(()) => tracing::info!(%node, "the autopilot has moved a global vote"),
+                    Err(error) => tracing::debug!(%node, %error, "cannot move a global vote"),
                 }
             }
         }

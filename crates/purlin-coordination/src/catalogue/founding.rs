@@ -9,13 +9,14 @@
 //! stop when they meet a voter of the earlier cluster.
 
 use std::{
+    any::Any,
     collections::BTreeMap,
     sync::{Arc, Weak, atomic::Ordering},
     time::Duration,
 };
 
 use bytes::Bytes;
-use purlin_consensus::{Group, Hosted, Machine, Role, hosted::Request, node::Registrar};
+use purlin_consensus::{Group, Hosted, Machine, Raft, Role, hosted::Request, node::Registrar};
 use purlin_core::NodeName;
 use purlin_host::{Alarm, BoxError, BoxFuture, DataDir};
 use tokio::time::sleep;
@@ -30,17 +31,20 @@ use super::{
 use crate::{
     Coordination,
     client::KvError,
-    machine::{Command, Txn, advance::Advance},
+    machine::{Command, Txn, advance::Advance, shard::Control},
 };
 
 /// Marks the data dir of a second founding that has stopped.
 const SET_ASIDE_FILE: &str = "second-founding";
+/// The numbers that each sequence skips after a recovery, as after a restore.
+const SEQUENCE_GAP: u64 = 1_000_000;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 const SET_ASIDE: &str = "this node belongs to a second founding of the cluster, and has stopped its Raft \
                          groups: move its data directory aside to keep that data, and start it again";
 
-/// Encodes the request that raises a machine's tokens above the given number.
-pub(super) type Raise = Box<dyn Fn(u64) -> Bytes + Send>;
+/// Encodes the request that raises a machine's tokens above the given number. The second part is the
+/// `fn(u64) -> M::Command` that it uses.
+pub(super) type Raise = (Box<dyn Fn(u64) -> Bytes + Send>, Box<dyn Any + Send>);
 
 /// The catalogue owns the Raft service, so a strong reference would be a cycle.
 pub(super) struct Hooks(pub(super) Weak<Inner>);
@@ -80,7 +84,7 @@ impl Registrar for Hooks {
                 .raises
                 .lock()
                 .get(machine)
-                .map(|raise| raise(floor))
+                .map(|(raise, _)| raise(floor))
                 .into_iter()
                 .collect();
         }
@@ -97,10 +101,17 @@ impl Registrar for Hooks {
         }
         let announce = Command::Txn { txn: Txn { then, ..Txn::default() } };
         let (token, revision) = (Advance::Token(floor).encode(), Advance::Revision(floor).encode());
-        let commands = match group {
+        let mut commands = match group {
             MAIN => vec![token, mark, revision, announce],
+            _ if group.starts_with(Raft::PLACED_PREFIX) => {
+                vec![Control::Recovered.command(), token, revision]
+            }
             _ => vec![token, revision],
         };
+        let skip = |(sequence, _)| Command::Next { sequence, count: SEQUENCE_GAP };
+        let skips = |it: &Coordination| Vec::from_iter(it.sequences().map(skip));
+        let state = inner.raft.opened::<Coordination>(group).and_then(|it| it.stale(skips).ok());
+        commands.extend(state.into_iter().flat_map(|it| it.value));
         let commands =
             commands.iter().map(|command| Hosted::<Coordination>::request(command, None));
         let upgrade = Request::Upgrade { to: Coordination::VERSION };
@@ -125,7 +136,28 @@ impl Catalogue {
     /// must raise the machine's fencing tokens above its argument.
     pub fn raise_after_recovery<M: Machine>(&self, raise: fn(u64) -> M::Command) {
         let encode = move |floor| Hosted::<M>::request(&raise(floor), None).encode();
-        self.0.raises.lock().insert(M::NAME, Box::new(encode));
+        self.0.raises.lock().insert(M::NAME, (Box::new(encode), Box::new(raise)));
+    }
+
+    /// Returns that command.
+    #[must_use]
+    pub fn raise_to<M: Machine>(&self, floor: u64) -> Option<M::Command> {
+        let raise =
+            *self.0.raises.lock().get(M::NAME)?.1.downcast_ref::<fn(u64) -> M::Command>()?;
+        Some(raise(floor))
+    }
+
+    /// Returns the floor of the last recovery of `main`, if `group` has no record. `main` is asked only if
+    /// this node's copy suggests that, or if this node uses the group for the first time.
+    #[purlin_macros::compiled_once]
+    pub async fn floor_of_new(&self, group: &str, is_first_use: bool) -> Option<u64> {
+        let floor = || {
+            let copy = self.copy();
+            Some(copy.lost_revisions().filter(|_| !copy.groups.contains_key(group))?.end)
+        };
+        (is_first_use || floor().is_some()).then_some(())?;
+        tokio::time::timeout(CHECK_EVERY, self.read_now()).await.ok()?.ok()?;
+        floor()
     }
 
     async fn may_found_main(&self) -> bool {

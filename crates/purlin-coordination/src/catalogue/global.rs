@@ -10,7 +10,7 @@ use purlin_core::NodeName;
 use purlin_host::{BoxFuture, GroupMembers};
 use purlin_net::rpc::Method;
 
-use super::{Catalogue, Survey};
+use super::{Catalogue, Survey, plan::Names};
 
 /// The name of the group.
 pub const GLOBAL: &str = "global";
@@ -32,6 +32,9 @@ pub trait GlobalGroup: Send + Sync {
 
     /// Whether the group counts on a log that this node has lost.
     fn lacks_vote(&self) -> BoxFuture<'_, bool>;
+
+    /// Lists the nodes of this cell that vote in the group. Empty unless this gateway is the active one.
+    fn cell_voters(&self) -> Names;
 
     /// Gives the vote of `node`, if it has one, to another gateway of this cell.
     fn retire<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<(), ManageError>>;

@@ -1,6 +1,10 @@
 //! Keeps this node's copy equal to the catalogue, and the records of its groups equal to their logs.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use purlin_consensus::{Group, node::Replica};
 use purlin_host::DataDir;
@@ -35,6 +39,10 @@ impl Catalogue {
         let (mut checks, mut stale_rounds) = (VoteChecks::default(), BTreeMap::new());
         let mut was_read = false;
         for round in (0..LINEARIZABLE_EVERY).cycle() {
+            if round == 0 && self.0.is_copy_unsaved.load(Ordering::Relaxed) {
+                let _turn = self.0.refreshing.lock().await;
+                self.save(&self.copy()).await;
+            }
             let replicas = self.0.raft.replicas();
             let expects_votes = !self.0.votes.borrow().expected.is_empty();
             if !was_read || expects_votes || !replicas.is_empty() || self.lists_this_node() {
@@ -94,9 +102,13 @@ impl Catalogue {
     }
 
     pub(super) async fn replace_copy(&self, new: LocalCopy) {
-        // After a failure, the next change writes the file again.
-        DataDir::store_if_open(&self.0.data, copy::FILE, new.encode()).await;
+        self.save(&new).await;
         self.0.copy.send_replace(Arc::new(new));
+    }
+
+    async fn save(&self, copy: &LocalCopy) {
+        let is_saved = DataDir::store_if_open(&self.0.data, copy::FILE, copy.encode()).await;
+        self.0.is_copy_unsaved.store(!is_saved, Ordering::Relaxed);
     }
 
     /// Stops the logs of groups that continued without this node while it counted as lost. They may have

@@ -7,6 +7,9 @@ use purlin_core::NodeName;
 
 use super::Survey;
 
+/// The start of the names of Purlin's own groups, which a node opens at its start if it still uses them.
+const BUILT_IN: &str = "purlin.";
+
 /// The voters of one group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Majority {
@@ -17,6 +20,8 @@ pub struct Majority {
     /// One set, or two while the voters change. A voter counts if it runs, votes with its present log,
     /// and is caught up as far as a leader knows.
     voters: Vec<Vec<(NodeName, bool)>>,
+    /// Whether any node runs the group. A user's program may open it only on demand.
+    is_open: bool,
     /// The nodes whose log has entries.
     copies: BTreeSet<NodeName>,
 }
@@ -30,8 +35,8 @@ pub(super) fn newest<'a>(
 }
 
 impl Survey {
-    /// Lists the groups that any node runs. The nodes in `assumed` cannot report their logs, and count as
-    /// working voters.
+    /// Lists the groups that any node runs, and users' groups of which any node has a log. The nodes in
+    /// `assumed` cannot report their logs, and count as working voters.
     #[must_use]
     pub fn majorities(&self, assumed: &BTreeSet<NodeName>) -> Vec<Majority> {
         let mut all = Vec::new();
@@ -42,6 +47,7 @@ impl Survey {
             };
             let newest =
                 newest(&replicas).map(|(_, replica)| replica).filter(|it| !it.voters.is_empty());
+            let is_open = replicas.values().any(|it| it.is_open);
             let voters = match (newest, self.records.get(group)) {
                 (Some(it), _) => {
                     let counts = |(node, _, is_current): &(NodeName, u64, bool)| {
@@ -49,21 +55,36 @@ impl Survey {
                     };
                     it.voters.iter().map(|set| set.iter().map(counts).collect()).collect()
                 }
-                (None, Some(record)) if replicas.values().any(|it| it.is_open) => {
+                (None, Some(record)) if is_open => {
                     vec![record.voters.keys().map(|node| (node.clone(), false)).collect()]
+                }
+                (None, Some(record)) if !replicas.is_empty() && !group.starts_with(BUILT_IN) => {
+                    let counts = |(node, log): (&NodeName, &u64)| {
+                        let has_log = self.log(node, group) == Some(Some(*log));
+                        (node.clone(), has_log || votes(node))
+                    };
+                    vec![record.voters.iter().map(counts).collect()]
                 }
                 (None, _) => continue,
             };
-            let copies = replicas.iter().filter(|(_, it)| it.last.is_some() && !it.is_excluded);
+            let copies = replicas
+                .iter()
+                .filter(|(_, it)| (it.last.is_some() || !is_open) && !it.is_excluded);
             let copies = copies.map(|(node, _)| (*node).clone()).collect();
             let has_leader = newest.is_some_and(|it| it.leads);
-            all.push(Majority { group: group.to_owned(), has_leader, voters, copies });
+            all.push(Majority { group: group.to_owned(), has_leader, voters, is_open, copies });
         }
         all
     }
 }
 
 impl Majority {
+    /// Lists the voters, or the new ones while they change.
+    #[must_use]
+    pub fn voters(&self) -> BTreeSet<NodeName> {
+        self.voters.last().into_iter().flatten().map(|(voter, _)| voter.clone()).collect()
+    }
+
     /// Whether the group lists `node` as a voter.
     #[must_use]
     pub fn has_voter(&self, node: &NodeName) -> bool {
@@ -82,7 +103,8 @@ impl Majority {
     /// Whether the group has a majority with `node` and none without it, if `stopping` stop too.
     #[must_use]
     pub fn is_lost_without(&self, node: &NodeName, stopping: &BTreeSet<NodeName>) -> bool {
-        self.has_voter(node)
+        self.is_open
+            && self.has_voter(node)
             && (self.has_leader || self.tolerates(stopping).is_some())
             && self.tolerates(&(stopping | &[node.clone()].into())).is_none()
     }
@@ -102,7 +124,7 @@ impl Majority {
         let Some(set) = sets.find(|set| counted(set, &without) * 2 <= set.len()) else {
             let text =
                 format!("group {group} has no leader, so its voters are not known to be caught up");
-            return (self.has_voter(node) && !self.has_leader).then_some(text);
+            return (self.has_voter(node) && self.is_open && !self.has_leader).then_some(text);
         };
         let missing = set
             .iter()
@@ -110,6 +132,9 @@ impl Majority {
         let missing = Vec::from_iter(missing.map(|(voter, _)| voter.as_str())).join(", ");
         let remedy = match missing.is_empty() {
             true => "add voters first".to_owned(),
+            false if !self.is_open => {
+                format!("start {missing}, and let your program open or end the group")
+            }
             false => format!("bring back {missing} first"),
         };
         Some(format!(

@@ -52,7 +52,20 @@ impl Catalogue {
     /// The group `main` did not answer.
     #[purlin_macros::compiled_once]
     pub async fn marks(&self) -> Result<Marks, KvError> {
-        let page = self.kv().scan(PREFIX, None, limits::PAGE_MAX).await?;
+        Ok(self.in_force(self.kv().scan(PREFIX, None, limits::PAGE_MAX).await?.entries))
+    }
+
+    /// As [`Catalogue::marks`], but from this node's own log if `main` does not answer in `within`.
+    #[purlin_macros::compiled_once]
+    pub async fn known_marks(&self, within: Duration) -> Marks {
+        if let Ok(Ok(marks)) = tokio::time::timeout(within, self.marks()).await {
+            return marks;
+        }
+        let own = self.kv().scan_stale(PREFIX, None, limits::PAGE_MAX);
+        self.in_force(own.map(|page| page.entries).unwrap_or_default())
+    }
+
+    fn in_force(&self, entries: Vec<(String, crate::machine::Entry)>) -> Marks {
         let mark = |(key, entry): (String, crate::machine::Entry)| {
             let (node, word) = key.strip_prefix(PREFIX)?.split_once('/')?;
             let mark = [Mark::Stop, Mark::Removal].into_iter().find(|it| it.word() == word)?;
@@ -61,7 +74,7 @@ impl Catalogue {
             (self.incarnation(&node) <= marked.parse().ok()?)
                 .then_some(((node, mark), entry.created))
         };
-        Ok(page.entries.into_iter().filter_map(mark).collect())
+        entries.into_iter().filter_map(mark).collect()
     }
 
     /// Marks `node` for `ttl`. A mark that is in force keeps its revision, and is never shortened.

@@ -94,7 +94,10 @@ impl Survey {
         };
         let can_elect = sets.iter().all(|set| set.iter().filter(exists).count() * 2 > set.len());
         let is_recorded = |node: &NodeName, it: &Replica| {
-            record.is_some_and(|record| record.voters.get(node) == Some(&it.log))
+            record.is_some_and(|record| {
+                record.voters.get(node) == Some(&it.log)
+                    || (newest.is_none() && record.learners.contains(node))
+            })
         };
         let unopened = replicas.iter().find(|(node, it)| !it.is_open && is_recorded(node, it));
         let remedy = match (newest, unopened) {

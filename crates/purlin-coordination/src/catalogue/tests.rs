@@ -169,3 +169,21 @@ fn a_group_starts_empty_only_if_no_log_survives() {
     let unopened = Replica { log: 1, ..Replica::default() };
     assert_eq!(remedy(vec![(1, unopened), (2, blank())]), Remedy::Unopened(node(1)));
 }
+
+fn unopened(number: u64) -> (u64, Replica) {
+    (number, Replica { log: number, ..Replica::default() })
+}
+
+#[test]
+fn a_stop_must_leave_a_majority_of_the_logs_of_an_unopened_group() {
+    assert_eq!(needs(&survey([1, 2, 3].map(unopened).into()), 2, &[]), None);
+    let why = needs(&survey([2, 3].map(unopened).into()), 2, &[]).unwrap();
+    assert!(why.ends_with("start n1, and let your program open or end the group"), "{why}");
+}
+
+#[test]
+fn a_recovery_waits_for_the_unopened_copy_of_a_learner() {
+    let mut survey = survey(vec![unopened(4)]);
+    survey.records.insert("g".to_owned(), Record::decode("1 0 0 0 n1=1 n2=2 n3=3 n4").unwrap());
+    assert_eq!(survey.recovery()[0].remedy, Remedy::Unopened(node(4)));
+}

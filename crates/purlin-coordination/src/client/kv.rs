@@ -230,12 +230,32 @@ impl Kv {
     /// Dropping the future may leave a lease behind, which ends after `ttl`.
     #[purlin_macros::compiled_once]
     pub async fn lease(&self, ttl: Duration, owner: &str) -> Result<KvLease, KvError> {
+        self.grant(ttl, owner, ReleaseTarget::Lease).await
+    }
+
+    /// As [`Kv::lease`] in a shard. `revoke` ends the lease, which a re-shard may have copied.
+    #[doc(hidden)]
+    #[purlin_macros::compiled_once]
+    pub async fn lease_in_shard(
+        &self,
+        ttl: Duration,
+        owner: &str,
+        revoke: super::lessor::Revoke,
+    ) -> Result<KvLease, KvError> {
+        self.grant(ttl, owner, ReleaseTarget::Copies(revoke)).await
+    }
+
+    async fn grant(
+        &self,
+        ttl: Duration,
+        owner: &str,
+        target: ReleaseTarget,
+    ) -> Result<KvLease, KvError> {
         let requested_at = self.coordinator.clock().continuous();
         let command = Command::Grant { ttl_ms: millis(ttl), owner: owner.to_owned() };
         match self.coordinator.execute(&command).await? {
             Reply::Leased { lease, .. } => {
-                let keeper =
-                    self.coordinator.keep_lease(lease, requested_at, ttl, ReleaseTarget::Lease);
+                let keeper = self.coordinator.keep_lease(lease, requested_at, ttl, target);
                 Ok(KvLease { keeper })
             }
             other => Err(unexpected_reply(&other).into()),

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use purlin_core::Instant;
+use purlin_host::BoxFuture;
 use purlin_services::keeper::{Keeper, Lessor, Renewal};
 
 use super::Coordinator;
@@ -22,13 +23,17 @@ impl Coordinator {
     }
 }
 
+/// Revokes the lease with this id in all groups, within this time.
+pub(super) type Revoke = Box<dyn Fn(u64, Duration) -> BoxFuture<'static, ()> + Send + Sync>;
+
 /// What the keeper releases when it ends.
-#[derive(Debug, Clone)]
 pub(super) enum ReleaseTarget {
     /// The lease itself.
     Lease,
     /// A claim, and the lease made for it.
     Claim(Resource),
+    /// A lease that other groups may have copied.
+    Copies(Revoke),
 }
 
 /// A lease granted by the coordination group.
@@ -54,6 +59,7 @@ impl Lessor for GroupLessor {
     async fn give_back(&self, within: Duration) {
         let command = match &self.target {
             ReleaseTarget::Lease => Command::Revoke { lease: self.lease },
+            ReleaseTarget::Copies(revoke) => return revoke(self.lease, within).await,
             ReleaseTarget::Claim(resource) => {
                 Command::Release { resource: resource.clone(), lease: self.lease }
             }

@@ -78,6 +78,12 @@ pub(crate) fn is_closed(refused: &Refused) -> bool {
     matches!(refused, Refused::Malformed { why, .. } if why == CLOSED)
 }
 
+/// Whether a shard has refused a [`Control`] because of its stage or its step.
+#[must_use]
+pub fn is_outdated(refused: &Refused) -> bool {
+    matches!(refused, Refused::Malformed { why, .. } if why == OUTDATED)
+}
+
 /// What a shard serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum Stage {
@@ -121,6 +127,10 @@ pub enum Control {
     /// Writes copied state.
     #[n(1)]
     Import(#[n(0)] Import),
+    /// Follows a recovery. A shard that may lack old keys is lost, so that nothing can open it.
+    /// Release 0.1.2 ignores this command, which matters only for such a shard.
+    #[n(2)]
+    Recovered,
 }
 
 impl Control {
@@ -142,6 +152,16 @@ impl Control {
 }
 
 impl Shard {
+    /// The highest step that the owner of a store can send.
+    pub const LAST_STEP: u64 = u64::MAX - 1;
+    const LOST: Self = Self { index: 0, count: 1, stage: Stage::Retired, step: u64::MAX };
+
+    /// Whether a recovery has found the shard without all its keys.
+    #[must_use]
+    pub fn is_lost(self) -> bool {
+        self == Self::LOST
+    }
+
     pub(super) fn is_open(self) -> bool {
         self.stage == Stage::Open
     }
@@ -183,6 +203,11 @@ impl Coordination {
         match control {
             Control::Become(next) => self.change_stage(next),
             Control::Import(import) => self.import(import),
+            Control::Recovered if self.has_old_keys() => Ok(()),
+            Control::Recovered => {
+                self.empty(Shard::LOST);
+                Ok(())
+            }
         }
         .map(|()| Reply::Noted)
     }
@@ -194,30 +219,32 @@ impl Coordination {
                 let is_emptied = next.stage == Stage::Filling && now.stage != Stage::Filling;
                 now.step < next.step && now.stage != Stage::Retired && !is_emptied
             }
-            // A recovery raises the counters of a shard that was never used.
-            None if self.revision() > 0 => {
-                let usage = self.usage();
-                usage.compacted == usage.revision && usage.keys == 0 && usage.leases == 0
-            }
-            None => self.numbers.last == 0,
+            None => self.revision() == 0 && self.numbers.last == 0,
         };
         if !is_allowed {
             return Err(validate::malformed("step", next.step, OUTDATED));
         }
         if self.shard.is_none() || next.stage == Stage::Filling {
-            let numbers = Numbers { last: next.index.into(), step: Shard::number_step(Some(next)) };
-            *self = Self { numbers, armed: self.armed, now: self.now, ..Self::default() };
+            self.empty(next);
         }
         self.shard = Some(next);
         Ok(())
     }
 
+    fn empty(&mut self, shard: Shard) {
+        let (last, shard) = (shard.index.into(), Some(shard));
+        let numbers = Numbers { last, step: Shard::number_step(shard) };
+        *self = Self { numbers, shard, armed: self.armed, now: self.now, ..Self::default() };
+    }
+
     /// Answers an export, and any other query while the shard serves no reads.
     pub(super) fn answer_as_shard(&self, query: &[u8]) -> Option<Vec<u8>> {
-        self.shard?;
-        if !self.is_readable() {
+        let (shard, export) = (self.shard?, Export::from_query(query));
+        let is_wanted = export.as_ref().is_some_and(|it| it.if_retired == Some(true));
+        let is_copied = is_wanted && shard.stage == Stage::Retired && !shard.is_lost();
+        if !self.is_readable() && !is_copied {
             return Some(UNREADABLE.to_vec());
         }
-        Some(encoded(&self.export(Export::from_query(query)?)))
+        Some(encoded(&self.export(export?)))
     }
 }

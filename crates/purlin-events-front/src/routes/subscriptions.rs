@@ -114,7 +114,8 @@ async fn claim(request: ScopeRequest) -> Result<Json<ClaimedEvents>, Problem> {
     let consumer = consumer(&request).await?;
     let consumer = request.text("consumer").into_iter().fold(consumer, Consumer::named);
     let next = Box::pin(consumer.next_within(Duration::from_millis(wait_ms)));
-    let next = request.context.closing().run_until_cancelled(next).await;
+    let read = || async { consumer.dead_letters(0, 1).await.map(drop).map_err(problem) };
+    let next = request.context.long_poll(next, read).await?;
     let Some(batch) = next.transpose().map_err(problem)?.flatten() else {
         return Ok(Json(ClaimedEvents::default()));
     };

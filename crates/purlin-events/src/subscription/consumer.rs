@@ -13,6 +13,7 @@ use crate::{
     Event, EventError, HandlerError, Scope,
     backend::{Commit, Freshness},
     limits::{DEAD_LETTERS_MAX, EVENTS_MAX, check_name, check_text},
+    machine::TOKEN_FLOOR,
 };
 
 /// How often a consumer checks a lane that is claimed or waits for a retry.
@@ -38,6 +39,8 @@ struct Progress {
     stored_at: Option<Instant>,
     /// The lane to try first.
     turn: usize,
+    /// The number in the record [`TOKEN_FLOOR`], and its version.
+    floor: (u64, u64),
 }
 
 /// Events of one lane that this consumer has claimed.
@@ -255,9 +258,10 @@ impl Consumer {
                 (events, through)
             }
         };
+        let (floor, floor_version) = self.progress.lock().floor;
         let (ack_within_ms, lane) = (definition.ack_within_ms, &mut state.lanes[at].0);
         lane.claim = events.first().map(|first| Claim {
-            token: state.header.token_base + version,
+            token: state.header.token_base.max(floor) + version,
             holder: self.holder.clone(),
             first: first.position(),
             through,
@@ -272,12 +276,36 @@ impl Consumer {
         }
         let mut commit = Commit::default();
         state.write_lane(at, &mut commit);
+        // Release 0.1.2 knows only the base.
+        if floor > state.header.token_base {
+            state.header.token_base = floor;
+            state.write_header(&mut commit);
+        }
         self.progress.lock().turn = at + 1;
-        let is_claimed = self.scope.commit(&commit).await?;
+        let is_claimed = self.commit_claim(commit, floor_version).await?;
         let (consumer, ack_within) = (self.clone(), Duration::from_millis(ack_within_ms));
         let batch =
             |claim| Box::new(Batch { consumer, events, lane: at, claim, handled, ack_within });
         Ok(claim.filter(|_| is_claimed).map(batch).map_or(Pass::Again, Pass::Claimed))
+    }
+
+    /// Commits a claim, unless a recovery has raised the tokens since `floor_version`.
+    async fn commit_claim(
+        &self,
+        mut commit: Commit,
+        floor_version: u64,
+    ) -> Result<bool, EventError> {
+        let is_recoverable = self.scope.backend().await?.is_recoverable();
+        commit.checks.extend(is_recoverable.then(|| (TOKEN_FLOOR.to_owned(), floor_version)));
+        let is_claimed = self.scope.commit(&commit).await?;
+        if is_recoverable && !is_claimed {
+            let floor = match self.scope.record(TOKEN_FLOOR, Freshness::Monotonic).await? {
+                Some(record) => (record.json()?, record.version),
+                None => (0, 0),
+            };
+            self.progress.lock().floor = floor;
+        }
+        Ok(is_claimed)
     }
 
     /// Returns the lane's next events, the position that they reach, and whether that is the head.

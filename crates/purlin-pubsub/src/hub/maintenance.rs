@@ -91,7 +91,7 @@ impl Hub {
     }
 
     /// All subscriptions, in order of their ids.
-    pub(super) fn inboxes(&self) -> Vec<Arc<Inbox>> {
+    pub(crate) fn inboxes(&self) -> Vec<Arc<Inbox>> {
         let mut all: Vec<Arc<Inbox>> = Vec::new();
         let mut list = |inbox: &Arc<Inbox>| all.push(Arc::clone(inbox));
         self.registry.for_each(|slot| slot.subscribers.for_each(&mut list));

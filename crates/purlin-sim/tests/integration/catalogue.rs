@@ -170,6 +170,11 @@ fn a_scrub_finds_damage_in_embedded_tables_that_no_request_reads() {
     world.run_for(secs(15)).unwrap();
     let alarms = alarms(&mut world);
     assert!(alarms.iter().any(|it| it.starts_with("damaged_rows: ")), "{alarms:?}");
+
+    let disk = world.disk("a").mount();
+    disk.remove(&path).unwrap();
+    world.run_for(secs(30)).unwrap();
+    assert_eq!(purlin_store::disk::read(&*disk, &path).unwrap(), None, "it does not start empty");
 }
 
 pub(crate) fn catalogue(node: &Node) -> Catalogue {
@@ -292,4 +297,80 @@ fn a_new_group_forms_although_its_first_founder_loses_its_disk_after_asking_for_
     world.restart("a").unwrap();
     let send = async move |node| open(node).await.command(&false, secs(20)).await.map(drop);
     world.on("a", send).unwrap().unwrap();
+}
+
+async fn recover(node: Node) {
+    let catalogue = catalogue(&node);
+    let failures = catalogue.recover(&catalogue.complete_survey().await.recovery()).await;
+    assert!(failures.is_empty(), "{failures:?}");
+}
+
+/// Wipes the nodes `lost`, recovers all groups on `survivor`, and starts the wiped nodes again.
+pub(crate) fn recover_on(world: &mut World, survivor: &str, lost: [&str; 2]) {
+    lost.into_iter().for_each(|name| _ = world.crash(name).lose_disk(name));
+    world.run_for(secs(10)).unwrap().on(survivor, recover).unwrap();
+    lost.into_iter().for_each(|name| _ = world.restart(name).unwrap());
+    world.run_for(secs(10)).unwrap();
+}
+
+#[test]
+fn a_sequence_repeats_no_number_that_only_the_lost_nodes_had() {
+    let mut world = cluster(|node| node);
+    let next = async |node: Node| node.coordinator().unwrap().sequence("ids").next().await.unwrap();
+    (0..3).for_each(|_| _ = world.on("a", next).unwrap());
+    world.run_for(secs(2)).unwrap().crash("c").run_for(secs(5)).unwrap();
+    let lost = world.on("a", next).unwrap();
+    world.crash("a").crash("b").restart("c").unwrap();
+    recover_on(&mut world, "c", ["a", "b"]);
+    assert!(world.on("c", next).unwrap() > lost);
+}
+
+#[test]
+fn a_voter_that_the_majority_would_need_is_promoted_only_when_it_has_the_log() {
+    let mut world = World::builder(1).latency(ms(5), ms(5)).build();
+    for name in ["a", "b"] {
+        world.start_with(name, |node| node.raft_voters(["a"])).unwrap();
+    }
+    let put = async |node: Node| node.kv().unwrap().put("k", "0".repeat(500_000)).await.is_ok();
+    world.run_for(secs(5)).unwrap();
+    (0..8).for_each(|_| assert!(world.on("a", put).unwrap()));
+    world.disk("b").limit(world.disk("b").bytes() + 2_000_000);
+    let grow = async |node: Node| {
+        node.raft().unwrap().set_members("main", &names("a b"), &names(""), secs(5)).await
+    };
+    assert_eq!(world.on("a", grow).unwrap().unwrap_err().outcome(), purlin::core::Outcome::Unknown);
+    assert!(world.on("a", put).unwrap(), "writes continue");
+}
+
+#[test]
+fn the_token_of_a_subscription_grows_through_a_recovery() {
+    use purlin::events::{NewEvent, Query, Subscription};
+    let token = async |node: Node| {
+        let scope = node.event_store().scope("e").unwrap();
+        let consumer = scope.subscribe(Subscription::new("s", Query::all())).await.unwrap();
+        scope.append([NewEvent::new("Happened", "{}")]).await.unwrap();
+        let batch = consumer.next().await.unwrap();
+        let token = batch.token();
+        batch.ack().await.map(|()| token).unwrap()
+    };
+    let mut world = cluster(|node| node);
+    world.on("a", token).unwrap();
+    world.run_for(secs(3)).unwrap().crash("c").run_for(secs(5)).unwrap();
+    let lost = (0..5).map(|_| world.on("a", token).unwrap()).max().unwrap();
+    world.crash("a").crash("b").restart("c").unwrap();
+    recover_on(&mut world, "c", ["a", "b"]);
+    // The group opens only once `main` works.
+    world.on("c", recover).unwrap();
+    assert!(world.on("c", token).unwrap() > lost);
+}
+
+#[test]
+fn a_table_that_is_created_after_a_recovery_has_higher_revisions() {
+    let mut world = cluster(|node| node);
+    recover_on(&mut world, "c", ["a", "b"]);
+    let put = async |node: Node| {
+        let table = node.tables().create(&Definition::new("t", ["id"])).await.unwrap();
+        table.put(&Json::parse(r#"{"id":1}"#).unwrap()).await.unwrap()
+    };
+    assert!(world.on("a", put).unwrap() > 1 << 50);
 }

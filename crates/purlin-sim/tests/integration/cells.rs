@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use purlin::{
     Node, NodeBuilder,
     cells::{CellError, Direction, Export, Route},
+    coordination::catalogue::Autopilot,
     core::Outcome,
     events::{NewEvent, Query},
     net::Method,
@@ -120,6 +121,27 @@ fn a_paused_topic_catches_up_from_its_buffer_and_reports_the_gap() {
     wait(&mut world, secs(5));
     let received = received.lock();
     assert_eq!((received[0].as_str(), received.len()), ("4        after 4", 16));
+}
+
+#[test]
+fn a_subscriber_on_any_node_gets_a_gap_for_a_topic_that_an_export_has_dropped() {
+    let mut world = federation(&["a1", "a2", "a3"]);
+    export(&mut world, &["a1", "a2", "a3", "b1"], &Export::topics("x/*"));
+    let subscribe =
+        |host| world.at(host, |node| node.pubsub().subscribe("x/rare").unwrap()).unwrap();
+    let subscriptions = ["a1", "a2", "a3"].map(subscribe);
+    wait(&mut world, secs(5));
+    on(&mut world, "b1", async |node| node.cells().pause(None, true).await);
+    for topic in ["x/rare"].into_iter().chain(["x/busy"; 17]) {
+        publish(&world, "b1", topic, "0".repeat(1_000_000));
+        wait(&mut world, ms(10));
+    }
+    on(&mut world, "b1", async |node| node.cells().pause(None, false).await);
+    wait(&mut world, secs(8));
+    for mut subscription in subscriptions {
+        let next = world.on("a1", async move |_| subscription.recv_or_gap().await).unwrap();
+        assert!(matches!(next, Err(1..)), "{next:?}");
+    }
 }
 
 #[test]
@@ -361,6 +383,18 @@ fn the_removal_of_a_gateway_gives_its_global_vote_to_another_of_its_cell() {
         async |node: Node| catalogue(&node).global().unwrap().retire(&"a1".parse().unwrap()).await;
     world.on("a2", retire).unwrap().unwrap();
     world.crash("c1").run_for(secs(20)).unwrap();
+    on(&mut world, "b1", async |node| node.cells().set_home("t", "b").await);
+}
+
+#[test]
+fn the_autopilot_gives_the_global_vote_of_a_dead_gateway_to_another_of_its_cell() {
+    let mut world = federation(&["a1", "a2", "a3"]);
+    let switch_on = async |node: Node| {
+        let autopilot = Autopilot { dead_after: secs(2), groups: [].into() };
+        catalogue(&node).set_autopilot(Some(&autopilot)).await.unwrap();
+    };
+    world.run_for(secs(5)).unwrap().on("a2", switch_on).unwrap();
+    world.crash("a1").run_for(secs(30)).unwrap().crash("c1").run_for(secs(20)).unwrap();
     on(&mut world, "b1", async |node| node.cells().set_home("t", "b").await);
 }
 

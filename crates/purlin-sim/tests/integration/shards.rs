@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use purlin::{
     Node,
     coordination::{
-        Coordinator,
+        Coordination, Coordinator,
         client::{KvError, LockOptions},
         machine::{
             Operation, Txn,
@@ -277,13 +277,10 @@ fn with_stage(stage: Stage) -> World {
     let group = status(&mut world, |_| true).shards.swap_remove(0).group;
     let change = async move |node: Node| {
         let shard = Coordinator::new(node.raft().unwrap().opened(&group).unwrap());
-        shard
-            .control(&Control::Become(Shard { index: 0, count: 4, stage, step: 41 }))
-            .await
-            .unwrap();
+        shard.control(&Control::Become(Shard { index: 0, count: 4, stage, step: 41 })).await
     };
-    world.on("a1", change).unwrap();
-    world.run_for(secs(10)).unwrap();
+    world.on("a1", change).unwrap().unwrap();
+    world.run_for(secs(15)).unwrap();
     world
 }
 
@@ -299,9 +296,73 @@ fn a_shard_that_stays_frozen_without_a_reshard_is_opened() {
 }
 
 #[test]
-fn a_retired_shard_that_the_table_still_uses_is_an_error() {
-    let mut world = with_stage(Stage::Retired);
+fn a_store_with_a_retired_shard_is_copied_again() {
+    assert_has_all_keys(&mut with_stage(Stage::Retired), "b1");
+}
+
+/// Begins a re-shard to one shard, and stops when b1 has applied the first command of the new shard.
+fn begin_reshard(world: &mut World) {
+    let old = status(world, |_| true).shards;
+    world.spawn("a1", async |node| drop(node.shards().reshard("s", 1).await));
+    let filling = |node: &Node| {
+        let raft = node.raft().unwrap();
+        let is_new = |name: &String| name != "main" && old.iter().all(|it| it.group != *name);
+        let group = raft.names().into_iter().find(is_new)?;
+        raft.opened::<Coordination>(&group)?.stale(Coordination::shard).ok()?.value
+    };
+    for _ in 0..10_000 {
+        if world.at("b1", filling).flatten().is_some() {
+            return;
+        }
+        world.run_for(ms(1)).unwrap();
+    }
+    panic!("the re-shard does not begin");
+}
+
+#[test]
+fn a_reshard_keeps_all_keys_through_a_recovery_at_any_moment() {
+    for delay in (0..400).step_by(50) {
+        let mut world = filled(3);
+        begin_reshard(&mut world);
+        world.run_for(ms(delay)).unwrap();
+        crate::catalogue::recover_on(&mut world, "b1", ["a1", "c1"]);
+        status(&mut world, |it| it.shards.len() == 1);
+        assert_has_all_keys(&mut world, "a1");
+    }
+}
+
+#[test]
+fn a_new_shard_that_survives_without_its_keys_refuses_reads_and_is_an_error() {
+    let mut world = filled(3);
+    // Its copy of the table restores the end of the re-shard.
+    let witness =
+        |node: purlin::NodeBuilder| node.raft_voters(&HOSTS[..3]).set("shards.host", "false");
+    world.start_with("a2", witness).unwrap().run_for(secs(5)).unwrap();
+    assert_has_all_keys(&mut world, "a2");
+    begin_reshard(&mut world);
+    status(world.crash("b1"), |it| it.shards.len() == 1);
+    world.crash("a1").crash("c1").restart("b1").unwrap();
+    crate::catalogue::recover_on(&mut world, "b1", ["a1", "c1"]);
+    let get = async |node: Node| node.shards().open("s").await.unwrap().get("k00").await;
+    world.run_for(secs(10)).unwrap().on("a2", get).unwrap().unwrap_err();
     let alarms = async |node: Node| format!("{:?}", node.host().alarms().await);
     let all: String = HOSTS[..3].iter().map(|host| world.on(host, alarms).unwrap()).collect();
     assert!(all.contains("shard 0 of the store s does not serve its keys"), "{all}");
+}
+
+#[test]
+fn a_lease_that_ends_after_a_reshard_takes_its_keys() {
+    let mut world = filled(3);
+    let end = async |node: Node| {
+        let store = node.shards().open("s").await.unwrap();
+        let lease = store.lease("{t}", secs(600), "me").await.unwrap();
+        let (key, lease_id) = ("{t}a".to_owned(), Some(lease.number()));
+        let put = Operation::Put { key, value: "1".into(), ttl_ms: None, lease: lease_id };
+        store.txn(Txn { then: vec![put], ..Txn::default() }).await.unwrap();
+        node.shards().reshard("s", 2).await.unwrap();
+        tokio::time::sleep(secs(10)).await;
+        lease.end(secs(5)).await;
+        store.get("{t}a").await.unwrap().entry
+    };
+    assert_eq!(world.on("a1", end).unwrap(), None);
 }

@@ -86,13 +86,17 @@ fn unavailable(fault: &Fault) -> StoreError {
 async fn open_file(
     data: &Arc<DataDir>,
     path: &std::path::Path,
+    may_create: bool,
 ) -> Result<(Checkpoint, State), StoreError> {
     let (path, name) = (path.to_owned(), path.display());
     let opened = Arc::clone(data).without_blocking(move |data| {
         let disk = &**data.disk();
         let base = match RowFile::open(disk, &path, CACHE_BYTES)? {
             Some(base) => base,
-            None => RowFile::create(disk, &path, &path.with_extension("new"), CACHE_BYTES)?,
+            None if may_create => {
+                RowFile::create(disk, &path, &path.with_extension("new"), CACHE_BYTES)?
+            }
+            None => return Err(Fault::Damaged("it is missing".to_owned())),
         };
         let is_known = matches!(&base.label().meta[..], FORMAT | []);
         let state = is_known.then(|| State::read(&Rows::from(base.clone())));
@@ -111,7 +115,7 @@ impl Embedded {
         scrub_every: Duration,
     ) -> Result<(Self, BoxFuture<'static, ()>), StoreError> {
         let path = data.path().join(format!("tables_{name}.rows"));
-        let (base, state) = open_file(&data, &path).await?;
+        let (base, state) = open_file(&data, &path, true).await?;
         let (newest, receiver) = watch::channel(Arc::new(Rows::from(base.clone())));
         let (queue, commands) = mpsc::channel(QUEUE_MAX);
         let (pace, started) = (data.disk().pace(), (state.time.log_ms, clock.now()));
@@ -299,7 +303,7 @@ impl Writer {
         }
         sleep(RETRY_DELAY).await;
         self.base.file().close();
-        match open_file(&self.data, &self.path).await {
+        match open_file(&self.data, &self.path, false).await {
             Ok((base, state)) => self.publish(base, state.due),
             Err(_) => self.failed.notify_one(),
         }

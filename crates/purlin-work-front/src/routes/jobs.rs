@@ -149,7 +149,8 @@ async fn get(
     if let Some(ms @ 1..) = wait_ms {
         let job = work.handle::<()>(id);
         // The query below reports the job's state, however the wait ends.
-        drop(context.closing().run_until_cancelled(job.wait(Duration::from_millis(ms))).await);
+        let read = || async { query(&context, Query::Job(id.into())).await.map(drop) };
+        drop(context.long_poll(job.wait(Duration::from_millis(ms)), read).await?);
     }
     match query(&context, Query::Job(id.into())).await? {
         QueryResult::Job(detail) => Ok(Json(*detail)),

@@ -19,6 +19,8 @@ const EXPORT: u8 = 0xFF;
 const BATCH_BYTES: usize = 512 << 10;
 /// What an item costs besides its key and value.
 const ITEM_BYTES: usize = 64;
+/// See [`Batch::mark`]. No shard grants a lease with this id, and it expires when the shard opens.
+const MARK_LEASE: u64 = 0;
 
 /// How far a shard has been read.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
@@ -49,6 +51,9 @@ pub struct Export {
     /// the history has no changes of leases.
     #[n(1)]
     pub leases_for: Option<u32>,
+    /// Also reads a retired shard. That is the newest copy if a recovery has lost its successors.
+    #[n(2)]
+    pub if_retired: Option<bool>,
 }
 
 /// A part of a shard's state.
@@ -66,6 +71,9 @@ pub struct Batch {
     /// Whether nothing else remains to be read at this moment.
     #[n(3)]
     pub is_complete: bool,
+    /// Whether the shard is retired, and so needs no freezing.
+    #[n(4)]
+    pub is_retired: Option<bool>,
 }
 
 /// Copied state. It is stored in logs and backups.
@@ -115,8 +123,29 @@ impl Export {
     }
 }
 
+impl Batch {
+    /// Returns the batch that marks `count` shards as having every key that is older than their copy.
+    /// The mark is a lease, because release 0.1.2 must apply it too.
+    #[must_use]
+    pub fn mark(state: Import, count: u32) -> Self {
+        let (left, owner, claims) = (LogTime::ZERO, String::new(), Vec::new());
+        let mark = CopiedLease { id: MARK_LEASE, left, owner, is_of_claim: false, claims };
+        Self { state, leases: (0..count).map(|at| (at, mark.clone())).collect(), ..Self::default() }
+    }
+}
+
 impl Coordination {
-    pub(super) fn export(&self, Export { from: mut at, leases_for }: Export) -> Batch {
+    /// Whether the shard has every key that its store had before the shard was filled.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_old_keys(&self) -> bool {
+        self.shard.is_some_and(|shard| match shard.stage {
+            Stage::Filling => self.lease(MARK_LEASE).is_some(),
+            Stage::Open | Stage::Frozen | Stage::Retired => !shard.is_lost(),
+        })
+    }
+
+    pub(super) fn export(&self, Export { from: mut at, leases_for, .. }: Export) -> Batch {
         if *at.revision.get_or_insert_with(|| self.revision()) < self.kv.compacted() {
             return Batch::default();
         }
@@ -126,7 +155,8 @@ impl Coordination {
         batch.is_complete = self.export_changes(&mut at, &mut batch, &mut bytes)
             && self.export_keys(&mut at, &mut batch, &mut bytes)
             && leases_for.is_none_or(|count| self.export_leases(count, &mut at, &mut batch, bytes));
-        Batch { next: Some(at), ..batch }
+        let is_retired = self.shard.map(|shard| shard.stage == Stage::Retired);
+        Batch { next: Some(at), is_retired, ..batch }
     }
 
     fn export_changes(&self, at: &mut Position, batch: &mut Batch, bytes: &mut usize) -> bool {

@@ -31,7 +31,8 @@ fn lock(name: &str) -> Command {
 /// Copies one batch into `targets`, and returns whether it was complete.
 fn copy(source: &Group, at: &mut Position, targets: &mut [Group], is_last: bool) -> bool {
     let count = u32::try_from(targets.len()).unwrap();
-    let export = Export { from: at.clone(), leases_for: is_last.then_some(count) };
+    let export =
+        Export { from: at.clone(), leases_for: is_last.then_some(count), if_retired: None };
     let answer = source.machine().query(&export.to_query()).unwrap().answer;
     let batch: Batch = decode_whole(&answer).unwrap();
     for (index, target) in (0..).zip(targets) {
@@ -45,13 +46,16 @@ fn copy(source: &Group, at: &mut Position, targets: &mut [Group], is_last: bool)
 }
 
 #[test]
-fn a_group_that_was_recovered_before_its_first_stage_becomes_a_shard() {
-    let mut group = Group::default();
-    group.put(&Request::Upgrade { to: Coordination::VERSION });
-    for advance in [Advance::Token(1 << 50), Advance::Revision(1 << 50)] {
-        assert_eq!(group.run(&advance.encode()), Reply::Noted);
-    }
-    assert_eq!(change(&mut group, (0, 1), Stage::Filling, 1), Reply::Noted);
+fn a_recovered_shard_opens_only_if_it_has_all_old_keys() {
+    let opens = |mut group: Group| {
+        assert_eq!(group.run(&Control::Recovered.command()), Reply::Noted);
+        change(&mut group, (0, 1), Stage::Open, 2) == Reply::Noted
+    };
+    let mut marked = shard((0, 1), Stage::Filling);
+    let leases = Batch::mark(Import::default(), 1).leases.into_iter().map(|it| it.1).collect();
+    marked.run(&Control::Import(Import { step: Some(1), leases, ..Import::default() }).command());
+    assert!(opens(marked) && opens(shard((0, 1), Stage::Frozen)));
+    assert!(!opens(shard((0, 1), Stage::Filling)) && !opens(Group::default()));
 }
 
 #[test]
