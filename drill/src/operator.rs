@@ -108,7 +108,17 @@ impl Drill {
 
     async fn drain(&self, name: Name) -> Done {
         let drain = async || self.purlin(self.other_than(name), &format!("drain {name}")).await;
-        self.until_ok("the drain", async || ok_if(drain().await, "already")).await
+        let mut may_have_left = false;
+        let attempt = async || {
+            let result = drain().await;
+            may_have_left |= result.as_ref().is_err_and(|text| text.contains("exit code 3"));
+            // A node that has restarted does not list the members that left before.
+            ok_if(result, "already").or_else(|text| match may_have_left {
+                true => ok_if(Err(text), "no member is called"),
+                false => Err(text),
+            })
+        };
+        self.until_ok("the drain", attempt).await
     }
 
     /// Drains a node, starts it again with `release` or its own, and waits until the cluster is ready.
