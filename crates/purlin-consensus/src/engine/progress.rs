@@ -26,7 +26,8 @@ pub(super) struct Progress(Mutex<Option<(Instant, u64)>>);
 impl Progress {
     fn sample_progress(&self, now: Instant, committed: u64, applied: u64) {
         let mut unapplied = self.0.lock();
-        if unapplied.is_none_or(|(_, entry)| applied >= entry) {
+        // A recovery lowers the committed index, if this log lacked committed entries.
+        if unapplied.is_none_or(|(_, entry)| applied >= entry.min(committed)) {
             *unapplied = (applied < committed).then_some((now, committed));
         }
     }
@@ -108,5 +109,13 @@ mod tests {
         assert!(progress.overdue(at(70)).is_some());
         progress.sample_progress(at(71), 100_000, 100_000);
         assert_eq!((progress.overdue(at(99)), progress.has_unapplied()), (None, false));
+    }
+
+    #[test]
+    fn entries_that_a_recovery_has_lost_are_not_overdue() {
+        let (start, progress) = (Instant::now(), Progress::default());
+        progress.sample_progress(start, 56, 49);
+        progress.sample_progress(start + OVERDUE_AFTER, 52, 52);
+        assert_eq!(progress.overdue(start + OVERDUE_AFTER), None);
     }
 }
