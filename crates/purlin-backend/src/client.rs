@@ -22,6 +22,19 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit of a query that waits for news. It is longer than a member holds the query.
 pub const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The time limit of the read that follows a query which no member has answered.
+const RECHECK_WITHIN: Duration = Duration::from_secs(1);
+
+/// Notes the `index` of a command or a linearizable read in `seen`, which was `before` at its start. A lower
+/// index proves that a recovery has shortened the log, so no member would reach the old one.
+#[doc(hidden)]
+pub fn confirm_index(seen: &AtomicU64, before: u64, index: u64) {
+    let order = Ordering::Relaxed;
+    if index >= before || seen.compare_exchange(before, index, order, order).is_err() {
+        seen.fetch_max(index, order);
+    }
+}
+
 /// A machine that applies several commands from one log entry.
 pub trait Merging: DiskMachine<Command = ByteVec, Reply = ByteVec> {
     /// Returns one command that applies `commands`, of which each succeeds or fails separately.
@@ -61,13 +74,20 @@ impl<M: Merging> GroupClient<M> {
         self.seen.fetch_max(index, Ordering::Relaxed);
     }
 
+    /// As [`GroupClient::observe`] for a command or a linearizable read, before which this node had seen `before`.
+    #[doc(hidden)]
+    pub fn confirm(&self, before: u64, index: u64) {
+        confirm_index(&self.seen, before, index);
+    }
+
     /// Applies `command` once, and returns its reply.
     ///
     /// # Errors
     /// [`StoreError::outcome`] says whether it may have been applied.
     pub async fn execute(&self, command: Vec<u8>) -> Result<Bytes, StoreError> {
+        let before = self.seen();
         let (index, reply) = self.merger.execute(&self.group, command).await?;
-        self.observe(index);
+        self.confirm(before, index);
         Ok(reply)
     }
 
@@ -76,8 +96,18 @@ impl<M: Merging> GroupClient<M> {
     /// # Errors
     /// The group has no majority.
     pub async fn read(&self, query: &[u8]) -> Result<Bytes, StoreError> {
-        let read = self.group.read(query, REQUEST_TIMEOUT);
-        self.answer(async { read.await.map(|it| (it.index, it.value)) }).await
+        self.answer(self.read_within(query, REQUEST_TIMEOUT)).await
+    }
+
+    async fn read_within(
+        &self,
+        query: &[u8],
+        within: Duration,
+    ) -> Result<(u64, Vec<u8>), ReadError> {
+        let before = self.seen();
+        let read = self.group.read(query, within).await?;
+        self.confirm(before, read.index);
+        Ok((read.index, read.value))
     }
 
     /// Answers `query` on a member that has applied entry `min_index`, once the answer is news.
@@ -93,6 +123,8 @@ impl<M: Merging> GroupClient<M> {
         let polled = async {
             match timeout(within, self.group.long_poll(query, min_index)).await {
                 Ok(read) => read.map(|it| (it.index, it.value)),
+                // A recovery may have lost that entry.
+                Err(_) if min_index > 0 => Box::pin(self.read_within(query, RECHECK_WITHIN)).await,
                 Err(_) => Err(ReadError::NoQuorum { group: self.group.name().to_owned() }),
             }
         };

@@ -84,6 +84,13 @@ impl GroupManager {
         self.catalogue.raise_after_recovery::<M>(raise);
     }
 
+    /// See `Catalogue::announced_recoveries`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn announced_recoveries(&self) -> Arc<std::sync::atomic::AtomicU64> {
+        self.catalogue.announced_recoveries()
+    }
+
     /// Lets other members start `tasks`, and read whether they have started. The manager must live as
     /// long as the node.
     ///

@@ -25,6 +25,9 @@ mod group;
 pub mod json;
 mod record;
 
+#[cfg(feature = "replicated")]
+#[doc(hidden)]
+pub use self::client::confirm_index;
 #[cfg(feature = "postgres")]
 pub use self::database::{DatabaseUrl, postgres_options};
 pub use self::{

@@ -36,7 +36,7 @@ use std::{
     ops::Range,
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicBool, AtomicUsize},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize},
     },
     time::Duration,
 };
@@ -106,6 +106,7 @@ struct Inner {
     /// Whether this node has stopped its groups because it belongs to a second founding.
     is_set_aside: AtomicBool,
     drain_intents: Arc<AtomicUsize>,
+    announced_recoveries: Arc<AtomicU64>,
     openers: Mutex<Vec<votes::Opener>>,
     shard_size: OnceLock<growth::ShardSize>,
     /// What a recovered group applies first, by the name of its machine.
@@ -158,6 +159,7 @@ impl Catalogue {
             is_recovering: AtomicBool::new(false),
             is_set_aside: AtomicBool::new(false),
             drain_intents: Arc::default(),
+            announced_recoveries: Arc::default(),
             openers: Mutex::default(),
             shard_size: OnceLock::new(),
             raises: Mutex::default(),
@@ -198,6 +200,12 @@ impl Catalogue {
     #[must_use]
     pub fn has_record(&self, group: &str) -> bool {
         self.copy().groups.contains_key(group)
+    }
+
+    /// Returns a counter that grows on every member before `purlin recover` changes any group.
+    #[must_use]
+    pub fn announced_recoveries(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.0.announced_recoveries)
     }
 
     /// Lists the users' groups in this node's copy, each with its voters.

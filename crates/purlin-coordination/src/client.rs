@@ -315,9 +315,21 @@ impl Coordinator {
     /// `seen`. Advances `seen` to the index of the answer.
     #[purlin_macros::compiled_once]
     async fn long_poll(&self, query: &Query, seen: &mut u64) -> Result<QueryResult, ReadError> {
-        let answer = self.group.long_poll(&encoded(query), *seen).await?;
-        *seen = answer.index;
-        self.decoded(&answer)
+        // Longer than a member holds a query.
+        const POLL_WITHIN: Duration = Duration::from_secs(15);
+        let query = encoded(query);
+        loop {
+            let polled = tokio::time::timeout(POLL_WITHIN, self.group.long_poll(&query, *seen));
+            if let Ok(answer) = polled.await {
+                let answer = answer?;
+                *seen = answer.index;
+                return self.decoded(&answer);
+            }
+            // A recovery may have lost that entry.
+            if let Ok(answer) = self.group.query(&query, DEFAULT_TIMEOUT).await {
+                *seen = answer.index.min(*seen);
+            }
+        }
     }
 
     fn resharding(&self) -> ReadError {

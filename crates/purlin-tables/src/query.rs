@@ -179,7 +179,7 @@ impl<R: Codec> Query<R> {
 
     pub(crate) fn first_page(&self, is_for_all: bool) -> Result<Select, TableError> {
         let limit = self.limit.unwrap_or(if is_for_all { PAGE_ROWS_MAX } else { PAGE_ROWS });
-        Ok(Select { limit, ..self.select.clone()? })
+        Ok(Select { limit, table: self.table.id(), ..self.select.clone()? })
     }
 
     pub(crate) async fn collect<F: Future<Output = Result<RawPage, TableError>>>(

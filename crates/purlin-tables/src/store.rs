@@ -1,6 +1,7 @@
 //! One group of tables on this node, and the store that runs its machine.
 
 mod embedded;
+mod handles;
 #[cfg(feature = "replicated")]
 mod replicated;
 
@@ -10,9 +11,9 @@ use purlin_backend::{Deferred, StoreError};
 use purlin_core::Clock;
 use purlin_rows::Rows;
 
-pub(crate) use self::embedded::Embedded;
 #[cfg(feature = "replicated")]
 pub(crate) use self::replicated::{Replicated, TableMachine, raise_after_recovery};
+pub(crate) use self::{embedded::Embedded, handles::Handles};
 use crate::{
     TableError,
     error::Rejection,
@@ -61,6 +62,7 @@ pub(crate) struct Group {
     pub(crate) store: Deferred<Store>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) turns: Arc<Turns>,
+    pub(crate) handles: Handles,
     /// The value of `tables.index_batch_rows`.
     pub(crate) step_rows: usize,
 }
@@ -81,6 +83,9 @@ impl Group {
 
     #[purlin_macros::compiled_once]
     pub(crate) async fn send(&self, command: Vec<u8>) -> Result<Reply, TableError> {
+        if let Some(recovery) = self.handles.unchecked() {
+            self.check_handles(recovery).await?;
+        }
         let reply = match self.opened().await? {
             Store::Embedded(store) => store.execute(command).await?,
             #[cfg(feature = "replicated")]
@@ -93,6 +98,31 @@ impl Group {
 
     #[purlin_macros::compiled_once]
     pub(crate) async fn ask(
+        &self,
+        question: &Question<'_>,
+        age: Freshness,
+    ) -> Result<Answer, TableError> {
+        if let Some(recovery) = self.handles.unchecked() {
+            self.check_handles(recovery).await?;
+        }
+        self.ask_store(question, age).await
+    }
+
+    /// Fails if `recovery` has lost a table that is open here, because the caller may have used its id.
+    #[purlin_macros::compiled_once]
+    async fn check_handles(&self, recovery: u64) -> Result<(), TableError> {
+        let Answer::Tables(all, _) = self.ask_store(&Question::List, Freshness::LATEST).await?
+        else {
+            return Err(TableError::unreadable());
+        };
+        let text = "a recovery has lost a table that this node had opened: open it again";
+        self.handles
+            .check(recovery, &all)
+            .then_some(())
+            .ok_or_else(|| StoreError::Unavailable(text.to_owned()).into())
+    }
+
+    async fn ask_store(
         &self,
         question: &Question<'_>,
         age: Freshness,

@@ -1,6 +1,14 @@
 //! The handle of one table, and reads of single rows.
 
-use std::{fmt, marker::PhantomData, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    marker::PhantomData,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -34,6 +42,7 @@ pub struct Table<R> {
     pub(crate) group: Arc<Group>,
     /// Only its id, name and key stay current.
     pub(crate) schema: Arc<Schema>,
+    is_lost: Arc<AtomicBool>,
     row: PhantomData<fn() -> R>,
 }
 
@@ -51,11 +60,18 @@ impl<R> fmt::Debug for Table<R> {
 
 impl<R> Table<R> {
     pub(crate) fn new(group: Arc<Group>, schema: Schema) -> Self {
-        Self { group, schema: Arc::new(schema), row: PhantomData }
+        let is_lost = group.handles.add(&schema);
+        Self { group, schema: Arc::new(schema), is_lost, row: PhantomData }
+    }
+
+    /// Returns the id, or 0 if a recovery has lost the table. No table has that id.
+    pub(crate) fn id(&self) -> u32 {
+        if self.is_lost.load(Ordering::Relaxed) { 0 } else { self.schema.id }
     }
 
     pub(crate) fn with_type<T>(&self) -> Table<T> {
-        Table { group: Arc::clone(&self.group), schema: Arc::clone(&self.schema), row: PhantomData }
+        let (group, schema) = (Arc::clone(&self.group), Arc::clone(&self.schema));
+        Table { group, schema, is_lost: Arc::clone(&self.is_lost), row: PhantomData }
     }
 
     /// Returns the name.
@@ -96,12 +112,12 @@ impl<R> Table<R> {
         &self,
         fields: impl IntoIterator<Item = impl AsRef<str>>,
     ) -> Result<(), TableError> {
-        self.group.execute(&Command::RemoveIndex(self.schema.id, owned(fields))).await.map(drop)
+        self.group.execute(&Command::RemoveIndex(self.id(), owned(fields))).await.map(drop)
     }
 
     async fn describe(&self) -> Result<Schema, TableError> {
         let (mut found, _) =
-            self.group.schemas(&Question::Describe(self.schema.id), Freshness::LATEST).await?;
+            self.group.schemas(&Question::Describe(self.id()), Freshness::LATEST).await?;
         found.pop().ok_or_else(TableError::unreadable)
     }
 
@@ -126,17 +142,17 @@ impl<R> Table<R> {
 
     /// Returns the stored form of `key`.
     pub(crate) fn row_key(&self, key: &(impl Serialize + ?Sized)) -> Result<Vec<u8>, TableError> {
-        let (Schema { id, key: fields, name, .. }, mut buffer) = (&*self.schema, [0; 64]);
+        let (Schema { key: fields, name, .. }, mut buffer) = (&*self.schema, [0; 64]);
         // Most keys are one short value, which needs no allocation as JSON.
         let mut short = std::io::Cursor::new(&mut buffer[..]);
         if fields.len() == 1 && serde_json::to_writer(&mut short, key).is_ok() {
             let end = usize::try_from(short.position()).expect("it is within the buffer");
             let json = str::from_utf8(&buffer[..end]).expect("JSON is text");
-            return Ok(row_key(*id, fields.iter().zip([json]))?);
+            return Ok(row_key(self.id(), fields.iter().zip([json]))?);
         }
         let json = Json::from_value(key)?;
         if fields.len() == 1 {
-            return Ok(row_key(*id, fields.iter().zip([json.as_str()]))?);
+            return Ok(row_key(self.id(), fields.iter().zip([json.as_str()]))?);
         }
         let parts = serde_json::from_str::<Vec<&RawValue>>(json.as_str()).ok();
         let Some(parts) = parts.filter(|parts| parts.len() == fields.len()) else {
@@ -144,7 +160,7 @@ impl<R> Table<R> {
                 format!("a key of {name} is an array of {}, not {json:.100}", fields.join(", "));
             return Err(TableError::Invalid(text));
         };
-        Ok(row_key(*id, fields.iter().zip(parts.into_iter().map(RawValue::get)))?)
+        Ok(row_key(self.id(), fields.iter().zip(parts.into_iter().map(RawValue::get)))?)
     }
 
     /// Returns the stored row, and the time from which to estimate its expiry.

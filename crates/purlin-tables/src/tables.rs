@@ -213,7 +213,7 @@ impl Tables {
     #[purlin_macros::compiled_once]
     pub async fn remove(&self, name: &str) -> Result<(), TableError> {
         let table = self.table(name).await?;
-        table.group.execute(&Command::RemoveTable(table.schema.id)).await.map(drop)
+        table.group.execute(&Command::RemoveTable(table.id())).await.map(drop)
     }
 
     /// Returns `embedded` or `replicated`.
@@ -306,6 +306,11 @@ impl Tables {
             store: Deferred::new(&STORE, self.inner.kind),
             clock: Arc::clone(&self.inner.clock),
             turns: Arc::default(),
+            handles: crate::store::Handles::new(match &self.inner.source {
+                #[cfg(feature = "replicated")]
+                Source::Replicated(manager) => manager.announced_recoveries(),
+                _ => Arc::default(),
+            }),
             step_rows: self.inner.step_rows,
         });
         if matches!(self.inner.source, Source::Missing) {

@@ -246,6 +246,10 @@ impl Transaction {
     ) -> Result<(), TableError> {
         self.with(table, |attempt| {
             let RowChange { key, put } = change?;
+            if table.id() != table.schema.id {
+                let text = format!("a recovery has lost {table:?}: open it again");
+                return Err(TableError::NotFound(text));
+            }
             let is_reserved = table.name().rsplit('.').next().is_some_and(|it| it.starts_with('_'));
             if attempt
                 .writable

@@ -110,11 +110,8 @@ impl<R: Codec> Watch<R> {
             }
             // The revision may come from a node that is ahead of this one.
             let age = if self.read.is_some() { Freshness::News } else { Freshness::LATEST };
-            let request = Changes {
-                table: Some(self.table.schema.id),
-                after: self.position(),
-                through: u64::MAX,
-            };
+            let request =
+                Changes { table: Some(self.table.id()), after: self.position(), through: u64::MAX };
             let page = self.table.group.changes(request, age).await?;
             (self.pending, self.read) = (page.changes.into(), Some(page.position));
         }

@@ -410,6 +410,12 @@ impl GroupState {
         }
     }
 
+    /// Makes the next command open a new session. A session's id is an index of the log, so a recovery may
+    /// give it to another node.
+    pub(crate) fn forget_session(&self) {
+        *self.slots.lock() = None;
+    }
+
     fn forget(&self, session: u64) {
         let mut slots = self.slots.lock();
         if slots.as_ref().is_some_and(|slots| slots.session() == session) {

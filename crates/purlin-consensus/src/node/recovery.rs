@@ -161,6 +161,7 @@ impl Raft {
         if !yes_lose {
             return Ok(recovery);
         }
+        group_state.forget_session();
         let mark = self.0.rng.lock().next_u64();
         let (machine, was_blank) = (engine.applied().status().0, engine.is_blank());
         let requests = self.0.registrar.get().map(|it| it.after_recovery(name, machine));

@@ -111,6 +111,11 @@ impl Raft {
         self.0.registrar.get_or_init(|| registrar);
     }
 
+    /// Ends the use of this node's client sessions, because a recovery follows.
+    pub fn forget_sessions(&self) {
+        self.0.groups.read().values().for_each(|running| running.group_state.forget_session());
+    }
+
     /// Returns this node's copies of the groups that it has opened.
     #[must_use]
     pub fn replicas(&self) -> BTreeMap<String, Replica> {

@@ -135,6 +135,9 @@ impl Catalogue {
     /// Carries out `steps`. Returns the error of each group that failed, and whether its outcome is unknown.
     #[purlin_macros::compiled_once]
     pub async fn recover(&self, steps: &[Step]) -> BTreeMap<String, (String, bool)> {
+        if !steps.is_empty() {
+            Box::pin(self.announce_recovery()).await;
+        }
         // A group's wanted size is stored before its recovery, because no later survey could tell the size.
         // The node that recovers `main` stores that one itself.
         let (growing, others): (Vec<_>, Vec<_>) =

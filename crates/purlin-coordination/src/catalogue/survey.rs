@@ -20,7 +20,8 @@ pub(crate) const RECOVER_METHOD: &str = "purlin-catalogue.recover";
 /// The request names the groups, or none for all. The reply says whether the node has a copy of the
 /// catalogue, and has its replicas and the records of its copy.
 const SURVEY: Method<Vec<String>, Report> = Method::new(SURVEY_METHOD);
-/// See `Raft::recover_all`. The reply has the error of each group that was not recovered.
+/// See `Raft::recover_all`. The reply has the error of each group that was not recovered. An empty
+/// request only announces a recovery.
 const RECOVER: Method<Recoveries, Failures> = Method::new(RECOVER_METHOD);
 const SURVEY_WITHIN: Duration = Duration::from_secs(2);
 const READ_WITHIN: Duration = Duration::from_secs(1);
@@ -190,7 +191,20 @@ impl Catalogue {
         survey
     }
 
+    pub(super) async fn announce_recovery(&self) {
+        let (view, none) = (self.0.rpc.cluster().view(), Recoveries::new());
+        let others = view.members.iter().filter(|it| it.is_reachable() && it.id != view.me);
+        let others = others.map(|it| it.name().clone()).collect();
+        self.recover_here(&none).await;
+        self.0.rpc.call_each(others, RECOVER, &none, SURVEY_WITHIN).await;
+    }
+
     async fn recover_here(&self, groups: &Recoveries) -> Failures {
+        if groups.is_empty() {
+            self.0.announced_recoveries.fetch_add(1, Ordering::Relaxed);
+            self.0.raft.forget_sessions();
+            return Failures::new();
+        }
         self.0.is_recovering.store(true, Ordering::Relaxed);
         let results = groups.iter().zip(self.0.raft.recover_all(groups).await);
         self.0.is_recovering.store(false, Ordering::Relaxed);

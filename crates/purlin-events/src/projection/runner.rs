@@ -107,6 +107,8 @@ impl<S: Sink> Runner<S> {
         let is_unwanted = |number: &u64, _: &mut _| wanted.iter().all(|(it, _)| it != number);
         self.running.extract_if(.., is_unwanted).for_each(|(_, stop)| stop.cancel());
         while self.tasks.try_join_next().is_some() {}
+        // A consumer ends if a recovery has lost its subscription.
+        self.running.retain(|_, stop| !stop.is_cancelled());
         for &(number, is_live) in &wanted {
             if !self.running.contains_key(&number) {
                 self.begin(number, is_live, revision).await?;
@@ -138,13 +140,18 @@ impl<S: Sink> Runner<S> {
         if State::define(&self.scope, definition, commit).await? {
             let (sink, stop) =
                 (Arc::clone(&self.sink), self.scope.0.runtime.stopping.child_token());
-            self.tasks.spawn(Consumer::new(&self.scope, name).consume(
+            let consuming = Consumer::new(&self.scope, name).consume(
                 Arc::new(move |batch| {
                     let sink = Arc::clone(&sink);
                     Box::pin(async move { sink.handle(number, batch).await })
                 }),
                 stop.clone(),
-            ));
+            );
+            let ended = stop.clone().drop_guard();
+            self.tasks.spawn(async move {
+                consuming.await;
+                drop(ended);
+            });
             self.running.insert(number, stop);
         }
         Ok(())

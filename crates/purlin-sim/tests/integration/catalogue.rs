@@ -374,3 +374,50 @@ fn a_table_that_is_created_after_a_recovery_has_higher_revisions() {
     };
     assert!(world.on("a", put).unwrap() > 1 << 50);
 }
+
+#[test]
+fn a_node_that_runs_through_a_recovery_writes_into_no_other_table_and_reads_again() {
+    let row = || Json::parse(r#"{"id":1}"#).unwrap();
+    let create = |name: &'static str| {
+        async move |node: Node| node.tables().create(&Definition::new(name, ["id"])).await.unwrap()
+    };
+    let mut world = with_spares(&["d"]);
+    let kept = world.on("d", create("kept")).unwrap();
+    world.run_for(secs(3)).unwrap().crash("c").run_for(secs(5)).unwrap();
+    let lost = world.on("d", create("lost")).unwrap();
+    for table in std::iter::repeat_n(lost.clone(), 50) {
+        world.on("d", async move |_| table.put(&row()).await.unwrap()).unwrap();
+    }
+    world.crash("a").crash("b").restart("c").unwrap();
+    recover_on(&mut world, "c", ["a", "b"]);
+    world.on("c", recover).unwrap();
+    let other = world.on("c", create("other")).unwrap();
+    let write = async move |_| (lost.put(&row()).await.is_ok(), lost.put(&row()).await.is_ok());
+    assert_eq!(world.on("d", write).unwrap(), (false, false));
+    assert_eq!(world.on("c", async move |_| other.info().await.unwrap().rows).unwrap(), 0);
+    let read = async move |node: Node| {
+        let (kept, key) = (&kept, &Json::parse("1").unwrap());
+        node.tables().transact(move |tx| async move { tx.get(kept, key).await }).await
+    };
+    assert_eq!(world.on("d", read).unwrap().unwrap(), None);
+}
+
+#[test]
+fn a_watch_on_a_node_without_a_vote_gets_a_gap_after_a_recovery() {
+    let mut world = with_spares(&["d"]);
+    world.crash("c").run_for(secs(5)).unwrap();
+    let watch = async |node: Node| {
+        let kv = node.kv().unwrap();
+        let mut watch = kv.watch("k", None).await.unwrap();
+        for _ in 0..200 {
+            kv.put("k", "").await.unwrap();
+            watch.next().await.unwrap();
+        }
+        watch
+    };
+    let mut watch = world.on("d", watch).unwrap();
+    world.crash("a").crash("b").restart("c").unwrap();
+    recover_on(&mut world, "c", ["a", "b"]);
+    let next = async move |_| tokio::time::timeout(secs(25), watch.next()).await;
+    world.on("d", next).unwrap().unwrap().unwrap_err();
+}

@@ -101,7 +101,8 @@ impl Replicated {
     ) -> Result<Answer, TableError> {
         let (client, group) = (&self.0, self.0.group());
         // The index that the state must include. Without one, the leader must confirm it.
-        let least = match age {
+        let before = client.seen();
+        let mut least = match age {
             Freshness::Of(Consistency::Linearizable) => None,
             Freshness::Of(Consistency::Leased) => group.leased(|_| ()).ok().map(|it| it.index),
             Freshness::Of(Consistency::Stale) => Some(0),
@@ -111,7 +112,11 @@ impl Replicated {
             let read = |machine: &OnDisk<_>| machine.read(|rows| answer(rows, question));
             let read = match least {
                 Some(index) => group
-                    .stale_from(index, REQUEST_TIMEOUT, read)
+                    .stale_from(
+                        index,
+                        if index > 0 { REQUEST_TIMEOUT / 4 } else { REQUEST_TIMEOUT },
+                        read,
+                    )
                     .await
                     .map(|it| (it.index, it.value)),
                 None => Box::pin(group.linearizable(REQUEST_TIMEOUT, read))
@@ -120,11 +125,16 @@ impl Replicated {
             };
             match read {
                 Ok((index, Ok(answer))) => {
-                    client.observe(index);
+                    match least {
+                        None => client.confirm(before, index),
+                        Some(_) => client.observe(index),
+                    }
                     return Ok(answer?);
                 }
                 // This node has no usable copy, so another member may answer.
                 Ok((_, Err(_))) | Err(ReadError::NotMember { .. } | ReadError::Stopped { .. }) => {}
+                // A recovery may have lost that entry.
+                Err(ReadError::Behind { .. }) if least.is_some_and(|it| it > 0) => least = None,
                 Err(error) => return Err(client.unavailable(&error).into()),
             }
         }

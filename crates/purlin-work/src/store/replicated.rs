@@ -8,6 +8,7 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use minicbor::bytes::ByteVec;
+use purlin_backend::confirm_index;
 use purlin_consensus::{
     CommandError, Effects, Group, Machine, Meta, ReadError,
     machine::{QueryReply, Refused},
@@ -57,7 +58,9 @@ impl ReplicatedStore {
             .expect("encoding to memory cannot fail");
         let read = Box::pin(async {
             if mode == ReadMode::Linearizable {
+                let before = self.seen.load(Ordering::Relaxed);
                 let read = self.group.query(&query, REQUEST_TIMEOUT).await?;
+                confirm_index(&self.seen, before, read.index);
                 return Ok((read.index, read.value));
             }
             let read = self.group.long_poll(&query, self.seen.load(Ordering::Relaxed)).await?;
@@ -97,6 +100,7 @@ impl Store for ReplicatedStore {
             }
             let batch = format::encode(commands)?;
             let entry = (format::version_of(commands), self.wall_ms(), batch.into());
+            let before = self.seen.load(Ordering::Relaxed);
             let done = self.group.command(&entry, REQUEST_TIMEOUT).await;
             if matches!(done, Err(CommandError::TooNew { .. })) {
                 // An entry without bytes asks the leader to upgrade the group. Every release
@@ -105,7 +109,7 @@ impl Store for ReplicatedStore {
                 drop(Box::pin(self.group.command(&request, REQUEST_TIMEOUT)).await);
             }
             let done = done.map_err(convert)?;
-            self.seen.fetch_max(done.index, Ordering::Relaxed);
+            confirm_index(&self.seen, before, done.index);
             done.reply.map_err(|why| StoreError::Unusable(format!("batch refused: {why}")))
         })
     }
@@ -127,14 +131,16 @@ impl Store for ReplicatedStore {
             if let Ok(answer) = timeout(within, news).await {
                 return answer;
             }
-            timeout(REQUEST_TIMEOUT, self.read(query, ReadMode::Current)).await.map_err(
-                |_late| {
-                    let group = self.group.name();
-                    StoreError::Unavailable(format!(
-                        "no current replica of group {group} is reachable"
-                    ))
-                },
-            )?
+            if let Ok(answer) = timeout(REQUEST_TIMEOUT, self.read(query, ReadMode::Current)).await
+            {
+                return answer;
+            }
+            // A recovery may have lost the last entry that this node has seen.
+            let read = timeout(REQUEST_TIMEOUT / 10, self.read(query, ReadMode::Linearizable));
+            Box::pin(read).await.map_err(|_late| {
+                let group = self.group.name();
+                StoreError::Unavailable(format!("no current replica of group {group} is reachable"))
+            })?
         })
     }
 
