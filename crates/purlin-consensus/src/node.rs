@@ -10,6 +10,7 @@
 
 mod admission;
 mod config;
+mod cut_short;
 mod damage;
 mod ending;
 mod error;

@@ -144,8 +144,11 @@ impl Capability for CoordinationCapability {
             remote: host.remote()?.clone(),
             rng: host.fork_rng(),
         };
-        let raft =
-            Raft::start_with(Self::raft_config(host, &section, data), section.rows, dependencies)?;
+        let config = Self::raft_config(host, &section, data);
+        if voters.iter().eq([&host.id().name]) {
+            Raft::check_log_length(&config, &**data.disk())?;
+        }
+        let raft = Raft::start_with(config, section.rows, dependencies)?;
         let catalogue = Catalogue::open(host, &raft)?;
         let main = raft.group(MAIN, voters).await?;
         let catalogue_task = catalogue.start(&main, section.rows.scrub_every);

@@ -143,6 +143,15 @@ impl Capability for TablesCapability {
         for name in inner.record.instances()? {
             system.open_group(&name);
         }
+        // An operator may have deleted a damaged record.
+        if let Source::Embedded(data) = &inner.source {
+            let files = data.disk().list(data.path())?;
+            let names =
+                files.iter().filter_map(|it| it.strip_prefix("tables_")?.strip_suffix(".rows"));
+            for name in names.filter(|name| crate::definition::is_group(name)) {
+                system.open_group(name);
+            }
+        }
         Ok(TablesService { tables: Tables { inner, is_system: false }, system })
     }
 }

@@ -110,7 +110,14 @@ impl Capability for WorkCapability {
         let Loaded { store, mut files, record } =
             *self.loaded.expect("a host prepares a capability before it starts it");
         section.store = store;
+        // An operator may have deleted a damaged record.
+        let has_files = host.data_dir().is_ok_and(|data| {
+            data.disk()
+                .list(&data.path().join(startup::EMBEDDED_DIR))
+                .is_ok_and(|it| !it.is_empty())
+        });
         let starts_now = record.founders.is_some()
+            || (store == WorkStore::Embedded && has_files)
             || host.settings().is_set(OUTBOX_URL)
             || store == WorkStore::Postgres;
         let store = Arc::new(DeferredStore::new(&STORE, store));

@@ -224,7 +224,11 @@ impl Driver {
             self.held = Some(Box::pin(async move { drop(timeout(HOLD_MAX, released).await) }));
         }
         for (caller, reply) in deliveries {
-            caller.send((reply.into_result().map_err(Into::into), hold.clone())).ok();
+            let reply = reply.into_result().map_err(Into::into);
+            if let Err(error) = &reply {
+                self.work.note_refusal(error);
+            }
+            caller.send((reply, hold.clone())).ok();
         }
     }
 

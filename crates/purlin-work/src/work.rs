@@ -252,7 +252,7 @@ impl Work {
             }
             _ => reply,
         };
-        let reply = reply.inspect_err(|error| self.note_refusal(error))?;
+        let reply = reply?;
         if self.inner.mode == testing::Mode::Inline && self.owner.is_some() {
             Box::pin(testing::settle(self)).await?;
         }

@@ -417,3 +417,36 @@ fn a_removal_does_not_count_on_a_node_with_a_hold() {
     let (code, text) = run(&cluster, 3, "drain n2 --remove");
     assert!(code == Some(1) && text.contains("until a hold has ended"), "{text}");
 }
+
+#[test]
+fn a_sole_voter_does_not_start_with_a_log_that_was_cut_short() {
+    let cluster = Cluster::start(1);
+    wait_for(&cluster, 1, &format!("kv put a {}", "x".repeat(5_000)), 0, "");
+    cluster.signal(1, Signal::SIGKILL);
+    let path = cluster.dir().join(format!("n1/data/raft/log/{:020}.seg", 1));
+    let bytes = fs::read(&path).unwrap();
+    let value = bytes.windows(100).position(|it| it == [b'x'; 100]).unwrap();
+    fs::write(&path, &bytes[..value + 100]).unwrap();
+    let config = cluster.dir().join("n1/purlin.toml");
+    let start = || {
+        let output = cluster.sandbox.run(&["node", "--config", config.to_str().unwrap()]);
+        String::from_utf8_lossy(&output.stderr).contains("was cut short").then_some(())
+    };
+    wait_until_or("the node refuses to start", TIMEOUT, start, || cluster.logs());
+}
+
+#[test]
+fn a_full_job_store_is_an_error() {
+    let mut cluster = Cluster::start(1);
+    cluster.signal(1, Signal::SIGKILL);
+    let path = cluster.dir().join("n1/purlin.toml");
+    let config = fs::read_to_string(&path).unwrap();
+    let config = match config.contains("[work]\n") {
+        true => config.replace("[work]\n", "[work]\njobs_max = 10\n"),
+        false => config + "\n[work]\njobs_max = 10\n",
+    };
+    fs::write(path, config).unwrap();
+    cluster.start_node(1);
+    wait_for(&cluster, 1, "jobs enqueue idle", 1, "the job store is full");
+    wait_for(&cluster, 1, "status", 1, "the job store is full");
+}

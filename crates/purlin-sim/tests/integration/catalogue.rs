@@ -421,3 +421,23 @@ fn a_watch_on_a_node_without_a_vote_gets_a_gap_after_a_recovery() {
     let next = async move |_| tokio::time::timeout(secs(25), watch.next()).await;
     world.on("d", next).unwrap().unwrap().unwrap_err();
 }
+
+#[test]
+fn embedded_stores_keep_their_data_after_their_records_are_deleted() {
+    let mut world = World::new(1);
+    world.start_with("a", |node| node).unwrap();
+    let fill = async |node: Node| {
+        node.tables().create(&Definition::new("t", ["id"])).await.unwrap();
+        node.jobs().job("idle", &()).enqueue().await.unwrap();
+        node.config().node.data_dir.clone()
+    };
+    let dir = world.on("a", fill).unwrap();
+    let disk = world.crash("a").disk("a").mount();
+    for file in ["work_store", "tables_store", "tables_store_default.instance"] {
+        disk.remove(&dir.join(file)).unwrap();
+    }
+    let tables = async |node: Node| node.tables().list().await.unwrap().len();
+    assert_eq!(world.restart("a").unwrap().run_for(secs(1)).unwrap().on("a", tables).unwrap(), 1);
+    let record = purlin_store::disk::read(&*world.disk("a").mount(), &dir.join("work_store"));
+    assert!(record.unwrap().is_some(), "the job store has opened");
+}

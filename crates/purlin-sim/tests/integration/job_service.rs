@@ -184,15 +184,3 @@ fn a_message_takes_effect_once_although_every_node_has_the_trigger() {
     let counts = counts(&mut world, "a");
     assert_eq!((counts.completed, counts.unfinished()), (1, 2), "waiter; mail and ship");
 }
-
-#[test]
-fn a_full_store_is_an_error() {
-    let mut world = World::new(1);
-    world.start_with("a", |node| node.set("work.jobs_max", "10")).unwrap();
-    let alarms = async |node: Node| format!("{:?}", node.host().alarms().await);
-    (0..10).for_each(|_| enqueue(&mut world, "a", "idle"));
-    assert_eq!(world.run_for(secs(5)).unwrap().on("a", alarms).unwrap(), "[]");
-    let refused = async |node: Node| node.jobs().job("idle", &()).enqueue().await.is_err();
-    assert!(world.on("a", refused).unwrap());
-    assert!(world.on("a", alarms).unwrap().contains("the job store is full"));
-}

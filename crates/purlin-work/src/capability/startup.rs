@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The subdirectory of the data dir that holds the embedded store.
-const EMBEDDED_DIR: &str = "work";
+pub(super) const EMBEDDED_DIR: &str = "work";
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 type Task = BoxFuture<'static, ()>;
