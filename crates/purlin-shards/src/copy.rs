@@ -218,8 +218,8 @@ impl Inner {
         write(&targets, Batch { state, ..Batch::default() }, true).await
     }
 
-    /// Discards `next`, whose shards a recovery has left in an unknown state. Always fails, because
-    /// this attempt is over.
+    /// Replaces `next` with new shards, because a recovery has left its state unknown.
+    /// Always returns an error, so that the caller starts a new attempt.
     async fn replace_next(&self, layout: &Layout, next: &Generation) -> Result<(), ShardError> {
         let replaced = self.change(&layout.id, |now, revision| {
             if now.attempt == layout.attempt && now.next.as_ref() == Some(next) {

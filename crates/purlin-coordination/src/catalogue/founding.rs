@@ -139,7 +139,7 @@ impl Catalogue {
         self.0.raises.lock().insert(M::NAME, (Box::new(encode), Box::new(raise)));
     }
 
-    /// Returns that command.
+    /// Returns the command that raises the tokens of the machine `M` above `floor`, if it has one.
     #[must_use]
     pub fn raise_to<M: Machine>(&self, floor: u64) -> Option<M::Command> {
         let raise =

@@ -35,8 +35,8 @@ pub(super) fn newest<'a>(
 }
 
 impl Survey {
-    /// Lists the groups that any node runs, and users' groups of which any node has a log. The nodes in
-    /// `assumed` cannot report their logs, and count as working voters.
+    /// Lists the open groups. A user's group is also listed while it only has unopened logs.
+    /// The nodes in `assumed` cannot report their logs, and count as working voters.
     #[must_use]
     pub fn majorities(&self, assumed: &BTreeSet<NodeName>) -> Vec<Majority> {
         let mut all = Vec::new();

@@ -360,7 +360,10 @@ fn a_lease_that_ends_after_a_reshard_takes_its_keys() {
         let put = Operation::Put { key, value: "1".into(), ttl_ms: None, lease: lease_id };
         store.txn(Txn { then: vec![put], ..Txn::default() }).await.unwrap();
         node.shards().reshard("s", 2).await.unwrap();
-        tokio::time::sleep(secs(10)).await;
+        let is_switched = |it: &StoreStatus| it.state == StoreState::Ready && it.shards.len() == 2;
+        while !node.shards().list().await.unwrap().iter().any(is_switched) {
+            tokio::time::sleep(ms(100)).await;
+        }
         lease.end(secs(5)).await;
         store.get("{t}a").await.unwrap().entry
     };
