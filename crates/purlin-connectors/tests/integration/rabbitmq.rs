@@ -19,7 +19,7 @@ use purlin_pipeline_engine::{
     testing::{Fault, TestSink, TestStore},
 };
 use tempfile::TempDir;
-use tokio::sync::{Barrier, Mutex};
+use tokio::sync::{Barrier, Mutex, Notify};
 
 use crate::brokers::*;
 
@@ -39,6 +39,9 @@ struct Rabbit<'a> {
     kind: RabbitMqQueue,
     is_numbered: bool,
     dir: TempDir,
+    created: Mutex<Vec<String>>,
+    /// Notified if the restarted broker lacks one of the `created` queues.
+    lost_queue: Notify,
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -84,9 +87,23 @@ async fn no_fault_loses_a_message() {
         Box::pin(a_message_without_a_number_is_counted(&rabbit)),
     );
     Box::pin(a_large_batch_keeps_its_order_and_is_acknowledged(&rabbit)).await;
-    // After `kill -9`, RabbitMQ 3.10 may never elect a leader for a new quorum queue.
-    let (rabbit, killed) = (Rabbit::new(&server, classic, true).await, [Case::BrokerKilled]);
-    Box::pin(join(check_source(&rabbit, &killed), check_sink(&rabbit, &killed))).await;
+    Box::pin(a_killed_broker_loses_no_message(&server)).await;
+}
+
+/// After `kill -9`, RabbitMQ 3.10 may never elect a leader for a new quorum queue, so the queues are classic.
+/// It has also come back without routing to a durable classic queue. The test declares its queues itself, so
+/// a run in which the broker has lost one says nothing about the connectors, and is repeated.
+async fn a_killed_broker_loses_no_message(server: &Server) {
+    for _ in 0..3 {
+        let (rabbit, killed) =
+            (Rabbit::new(server, RabbitMqQueue::Classic, true).await, [Case::BrokerKilled]);
+        tokio::select! {
+            biased;
+            () = rabbit.lost_queue.notified() => {}
+            _ = Box::pin(join(check_source(&rabbit, &killed), check_sink(&rabbit, &killed))) => return,
+        }
+    }
+    panic!("the broker lost a queue in each restart: {}", server.process.lock().await.log());
 }
 
 async fn an_acknowledgement_timeout_starts_a_new_session(rabbit: &Rabbit<'_>) {
@@ -202,7 +219,16 @@ impl<'a> Rabbit<'a> {
         let url = server.url.replace(&address.to_string(), &proxy.address().to_string());
         let dir = tempfile::tempdir().expect("it is created");
         let connection = connection(dir.path(), "url", &url);
-        Self { server, proxy, connection, kind, is_numbered, dir }
+        Self {
+            server,
+            proxy,
+            connection,
+            kind,
+            is_numbered,
+            dir,
+            created: Mutex::default(),
+            lost_queue: Notify::new(),
+        }
     }
 
     async fn channel(&self) -> Channel {
@@ -223,6 +249,7 @@ impl System for Rabbit<'_> {
         arguments.insert("x-queue-type".into(), AMQPValue::LongString(kind.into()));
         let (channel, durable) = (self.channel().await, QueueDeclareOptions::durable());
         channel.queue_declare(target.into(), durable, arguments).await.expect("it is new");
+        self.created.lock().await.push(target.to_owned());
     }
 
     async fn kill(&self) {
@@ -247,6 +274,14 @@ impl System for Rabbit<'_> {
             self.server.process.lock().await.restart().await;
         }
         self.server.both.wait().await;
+        let (channel, created) = (self.channel().await, self.created.lock().await.clone());
+        for queue in created {
+            let passive = QueueDeclareOptions { passive: true, ..QueueDeclareOptions::durable() };
+            if channel.queue_declare(queue.into(), passive, FieldTable::default()).await.is_err() {
+                self.lost_queue.notify_one();
+                std::future::pending::<()>().await;
+            }
+        }
     }
 
     fn proxy(&self) -> Option<&Proxy> {
