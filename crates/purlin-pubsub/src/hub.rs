@@ -40,6 +40,7 @@ pub(crate) mod receive;
 pub(crate) mod relay;
 mod relayed_interest;
 mod subscribe;
+mod unsent;
 mod wide;
 
 /// Where a subscription is listed.
@@ -62,6 +63,8 @@ struct Tables {
     /// The interest that arrived through relays. It stays while its node is down, because the tree
     /// delivers nothing twice.
     relayed: BTreeMap<NodeId, PeerInterest>,
+    /// The pending reports of messages that were published before a node's announcements arrived.
+    unsent: BTreeMap<NodeId, unsent::Unsent>,
     /// The members that may use topics. Empty on a node that follows no membership.
     members: Arc<Members>,
     /// A topic is wide if more nodes than this want it. `None` while the overlay is off.
@@ -71,6 +74,7 @@ struct Tables {
 #[derive(Debug)]
 struct PeerEntry {
     link: Arc<PeerLink>,
+    up_since: Instant,
     /// The interest that the peer announced directly.
     interest: PeerInterest,
     /// Per-topic accounting of the peer's messages. `None` unless the peer supports windows.
@@ -98,6 +102,8 @@ pub(crate) struct Totals {
     pub(crate) malformed: AtomicU64,
     pub(crate) stalled: AtomicU64,
     pub(crate) clock_ahead: AtomicU64,
+    /// As [`TopicSlot::last_direct_ms`], for all topics.
+    pub(crate) last_direct_ms: AtomicU64,
 }
 
 /// The subscriptions, routes and peers of one node.
@@ -143,6 +149,7 @@ impl Hub {
                 peers: BTreeMap::new(),
                 down: BTreeMap::new(),
                 relayed: BTreeMap::new(),
+                unsent: BTreeMap::new(),
                 members: Arc::default(),
                 wide_above: None,
             }),

@@ -51,7 +51,7 @@ pub(crate) enum InterestFrame {
     Snapshot { version: u64, part: u32, last: bool, entries: Vec<Arc<str>> },
     /// What changed from version `from` to `from + 1`.
     Delta { from: u64, added: Vec<Arc<str>>, removed: Vec<Arc<str>> },
-    /// Acknowledges all announcements up to `version`.
+    /// Acknowledges all announcements up to `version`. Version 0 precedes a report of `hub::unsent`.
     Ack { version: u64 },
     /// Requests a snapshot.
     SnapshotRequest,
@@ -413,6 +413,14 @@ impl PeerInterest {
     /// Whether messages of `topic` go to this peer.
     pub(crate) fn wants(&self, topic: &str) -> bool {
         self.coarse || self.topics.contains(topic) || self.patterns.matches(topic)
+    }
+
+    /// Whether all messages that match `pattern` are known to go to this peer.
+    pub(crate) fn covers(&self, pattern: &Pattern) -> bool {
+        match pattern.as_topic() {
+            Some(topic) => self.wants(topic.as_str()),
+            None => self.is_coarse() || self.patterns.get(pattern).is_some(),
+        }
     }
 
     /// Topics and patterns kept for this peer.

@@ -86,6 +86,8 @@ pub(crate) struct TopicSlot {
     pub(crate) subscribers: SubscriberList,
     pub(crate) route: ArcSwapOption<Route>,
     pub(crate) counts: TopicCounts,
+    /// The wall time of the last message that this node published to the cluster without relays, or 0.
+    pub(crate) last_direct_ms: AtomicU64,
 }
 
 impl TopicSlot {
@@ -95,6 +97,7 @@ impl TopicSlot {
             subscribers: SubscriberList::default(),
             route: ArcSwapOption::empty(),
             counts: TopicCounts::default(),
+            last_direct_ms: AtomicU64::new(0),
         }
     }
 }
@@ -104,6 +107,8 @@ struct Shard {
     slots: HashMap<Topic, Arc<TopicSlot>>,
     /// The slot count that triggers the next eviction of idle slots.
     evict_at: usize,
+    /// The greatest [`TopicSlot::last_direct_ms`] of the evicted slots.
+    evicted_direct_ms: u64,
 }
 
 /// All topic slots. At most `idle_max` of them (rounded up to a multiple of the shard count) are
@@ -118,7 +123,13 @@ pub(crate) struct Registry {
 impl Registry {
     pub(crate) fn new(idle_max: usize) -> Self {
         let idle_max_per_shard = idle_max.div_ceil(SHARDS);
-        let shard = || RwLock::new(Shard { slots: HashMap::new(), evict_at: idle_max_per_shard });
+        let shard = || {
+            RwLock::new(Shard {
+                slots: HashMap::new(),
+                evict_at: idle_max_per_shard,
+                evicted_direct_ms: 0,
+            })
+        };
         Self {
             hasher: RandomState::new(),
             shards: std::iter::repeat_with(shard).take(SHARDS).collect(),
@@ -153,6 +164,25 @@ impl Registry {
         )
     }
 
+    /// Returns [`TopicSlot::last_direct_ms`] of `topic`, or a later time if its slot may have been evicted.
+    pub(crate) fn last_direct_ms(&self, topic: &Topic) -> u64 {
+        let shard = self.shard(topic.as_str()).read();
+        let own = shard.slots.get(topic).map(|slot| slot.last_direct_ms.load(Ordering::Relaxed));
+        own.filter(|it| *it > 0).unwrap_or(shard.evicted_direct_ms)
+    }
+
+    /// As [`Registry::last_direct_ms`], for the topics that `matches` accepts.
+    pub(crate) fn last_direct_ms_where(&self, matches: impl Fn(&Topic) -> bool) -> u64 {
+        let of_shard = |shard: &RwLock<Shard>| {
+            let shard = shard.read();
+            let slots = shard.slots.values().filter(|slot| matches(&slot.topic));
+            slots
+                .map(|slot| slot.last_direct_ms.load(Ordering::Relaxed))
+                .fold(shard.evicted_direct_ms, u64::max)
+        };
+        self.shards.iter().map(of_shard).fold(0, u64::max)
+    }
+
     /// Measures rates. Returns `true` while any topic is active. After `false`, sampling can pause
     /// until the next message.
     pub(crate) fn sample(&self, elapsed_millis: u64) -> bool {
@@ -185,7 +215,11 @@ impl Shard {
     /// Evicts slots that have no subscriber, handle or publish in progress. An unshared slot can be
     /// cloned only under this shard's lock, so its reference count cannot change during the check.
     fn evict_idle(&mut self, idle_max: usize) {
-        self.slots.retain(|_, slot| Arc::strong_count(slot) > 1 || !slot.subscribers.is_empty());
+        let idle = self
+            .slots
+            .extract_if(|_, slot| Arc::strong_count(slot) == 1 && slot.subscribers.is_empty());
+        let times = idle.map(|(_, slot)| slot.last_direct_ms.load(Ordering::Relaxed));
+        self.evicted_direct_ms = times.fold(self.evicted_direct_ms, u64::max);
         // Scanning for every new topic would be too slow, so wait for `idle_max` more topics.
         self.evict_at = self.slots.len() + idle_max.max(1);
     }

@@ -26,9 +26,9 @@ use crate::{
 ///
 /// # Guarantees
 /// Healthy: one publisher's messages arrive in publish order, each at most once. Partitioned:
-/// messages from the other side are lost, and reported as a gap after the heal. In a full mesh, the
-/// gap omits those that were in transit when a connection broke. Watch the membership to detect a
-/// partition. Nothing is replayed after the heal, except for recent messages that an overlay relays.
+/// messages from the other side are lost, and reported as a gap after the heal. A subscription that
+/// began during the partition gets a gap of 1 from each node that has published.
+/// Nothing is replayed after the heal, except for recent messages that an overlay relays.
 /// Restarted: a subscription ends with its node.
 pub struct Subscription {
     inbox: Arc<Inbox>,

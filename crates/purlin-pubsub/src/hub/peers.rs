@@ -131,6 +131,7 @@ impl Hub {
                 }
                 self.announce.notify_one();
             }
+            InterestFrame::Ack { version: 0 } => self.on_unsent(bytes),
             InterestFrame::Ack { version } => {
                 self.announcer.lock().known(now, from, version);
                 self.settled.notify_waiters();
@@ -140,12 +141,14 @@ impl Hub {
             }
             frame @ (InterestFrame::Snapshot { .. } | InterestFrame::Delta { .. }) => {
                 let mut tables = self.tables.write();
+                self.note_unsent(&mut tables, from, &frame);
                 let was_relayed = tables.uses_relayed(from);
                 let entry = self.peer_entry(&mut tables, from, port);
                 let applied = entry.interest.apply(now, frame);
                 let link = Arc::clone(&entry.link);
                 self.apply_update(&applied, was_relayed != tables.uses_relayed(from));
                 drop(tables);
+                self.send_unsent();
                 if let Some(reply) = applied.reply {
                     // If this send fails, the peer announces again or this node repeats the request.
                     link.send_interest(&reply);
@@ -190,6 +193,7 @@ impl Hub {
         link.set_numbered(self.relay.is_on());
         PeerEntry {
             link: Arc::new(link),
+            up_since: self.clock.now(),
             interest: PeerInterest::new(self.interest_limits()),
             receive_windows: None,
             limited: BTreeMap::new(),

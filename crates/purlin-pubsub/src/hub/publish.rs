@@ -86,8 +86,9 @@ impl Hub {
         let is_shared = !is_wide && !peers.is_empty() && self.relay.is_on();
         let order =
             (is_wide.then(|| self.relay.order.write()), is_shared.then(|| self.relay.order.read()));
+        let wall = self.clock.wall();
         let published_at =
-            self.hlc.now(self.clock.wall()).expect("a clock without a durable mark always issues");
+            self.hlc.now(wall).expect("a clock without a durable mark always issues");
         let mut published = Published::default();
         let mut head = HEAD.take();
         head.clear();
@@ -113,6 +114,9 @@ impl Hub {
             }
         } else if matches!(scope, Scope::Cluster) {
             route.down.iter().for_each(|link| link.skipped(&slot.topic));
+            for last in [&slot.last_direct_ms, &self.totals.last_direct_ms] {
+                last.store(wall.as_millis(), Ordering::Relaxed);
+            }
         }
         drop(order);
         HEAD.set(head);

@@ -150,11 +150,13 @@ impl Hub {
         self.tables.read().peers.get(from)?.receive_windows.clone()
     }
 
-    /// Records that a peer skipped `missed` messages of a topic because this node was full or
-    /// unreachable.
-    pub(crate) fn skip(&self, topic: &str, missed: u64) {
-        let Some(slot) = self.registry.get(topic) else { return };
-        self.skip_where(&slot, missed, |_| true);
+    /// As [`Hub::skip_where`], also for a topic that has no slot because only patterns match it.
+    pub(super) fn skip(&self, topic: &str, missed: u64, concerns: impl Fn(&Inbox) -> bool) {
+        if self.has_subscribers(topic)
+            && let Ok(topic) = Topic::parse(topic)
+        {
+            self.skip_where(&self.slot(&topic), missed, concerns);
+        }
     }
 
     /// Records a gap for the subscribers of a topic that `concerns` accepts.

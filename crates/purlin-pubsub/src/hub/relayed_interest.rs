@@ -78,6 +78,7 @@ impl Hub {
             return;
         };
         let mut tables = self.tables.write();
+        self.note_unsent_relayed(&mut tables, origin, &frame);
         let was_relayed = tables.uses_relayed(origin);
         let empty = || PeerInterest::new(self.interest_limits());
         let update = tables.relayed.entry(origin.clone()).or_insert_with(empty).apply(now, frame);

@@ -157,7 +157,7 @@ impl TestCluster {
                 Frame::Message(frame) => {
                     let bytes = frame.len() as u64;
                     if let Some((topic, missed)) = wire::decode_gap(&frame) {
-                        hub.skip(topic, missed);
+                        hub.skip(topic, missed, |_| true);
                     } else if let Some(accepted) = hub.accept(&from, &frame) {
                         let receive_windows = hub.receive_windows(&from);
                         let arrival = BatchCredit {

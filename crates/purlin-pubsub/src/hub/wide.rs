@@ -201,7 +201,7 @@ impl Hub {
 
     /// Handles a gap frame of `from`, in order with its messages.
     pub(crate) fn on_gap(&self, from: &NodeId, topic: &str, missed: u64) {
-        let Some(merge) = self.merge(from) else { return self.skip(topic, missed) };
+        let Some(merge) = self.merge(from) else { return self.skip(topic, missed, |_| true) };
         let gap = Direct::Item(DirectItem::Gap { topic: topic.into(), missed }, None);
         let mut merge = merge.lock();
         merge.push_direct(gap, topic.len());
@@ -261,6 +261,7 @@ impl Hub {
         let links: Vec<_> =
             self.tables.read().peers.values().map(|peer| Arc::clone(&peer.link)).collect();
         links.iter().for_each(|link| link.maintain());
+        self.send_unsent();
         self.expire_down_peers();
     }
 
@@ -274,7 +275,7 @@ impl Hub {
     }
 
     /// Every member relays every wide topic, so this avoids a slot and a route for each.
-    fn has_subscribers(&self, topic: &str) -> bool {
+    pub(super) fn has_subscribers(&self, topic: &str) -> bool {
         self.registry.get(topic).is_some_and(|slot| !slot.subscribers.is_empty())
             || self.tables.read().patterns.matches(topic)
     }
@@ -301,7 +302,7 @@ impl Hub {
 
     fn deliver_direct(&self, item: DirectItem, floor: Option<HlcTimestamp>) {
         match item {
-            DirectItem::Gap { topic, missed } => self.skip(&topic, missed),
+            DirectItem::Gap { topic, missed } => self.skip(&topic, missed, |_| true),
             DirectItem::Lost(losses) => self.report_losses(&losses, |_| true),
             DirectItem::Messages { slot, mut messages, bytes, receive_windows, credit } => {
                 let arrived = messages.len();
@@ -356,11 +357,7 @@ impl Hub {
     }
 
     fn report_losses(&self, losses: &Losses, concerns: impl Fn(&Inbox) -> bool) {
-        for (label, missed) in losses.labelled.iter().filter(|(it, _)| self.has_subscribers(it)) {
-            if let Ok(topic) = Topic::parse(label) {
-                self.skip_where(&self.slot(&topic), *missed, &concerns);
-            }
-        }
+        losses.labelled.iter().for_each(|(topic, missed)| self.skip(topic, *missed, &concerns));
         if losses.unlabelled > 0 {
             // Any subscription may have missed these.
             for inbox in self.inboxes().iter().filter(|inbox| concerns(inbox)) {

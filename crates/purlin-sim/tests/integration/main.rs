@@ -24,4 +24,5 @@ mod scenarios;
 mod shards;
 mod supervised;
 mod tables;
+mod topics;
 mod work;
