@@ -10,7 +10,6 @@
 
 mod admission;
 mod config;
-mod cut_short;
 mod damage;
 mod ending;
 mod error;
@@ -212,7 +211,7 @@ impl Raft {
         let Dependencies { cluster, rpc, clock, disk, courier, remote, mut rng } = dependencies;
         let snapshots = config.dir.join("snapshots");
         disk.create_dir(&snapshots).map_err(|error| StartError::Io { path: snapshots, error })?;
-        let log = SharedLog::open(Arc::clone(&disk), &config.dir.join("log"), config.log.clone())?;
+        let log = damage::open_log(&disk, &config)?;
         let leader_timeout = config.timing.election_max;
         let leader_zones = config.leader_zones.clone().into();
         let inner = Arc::new(Inner {

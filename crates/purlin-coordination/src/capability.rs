@@ -145,9 +145,6 @@ impl Capability for CoordinationCapability {
             rng: host.fork_rng(),
         };
         let config = Self::raft_config(host, &section, data);
-        if voters.iter().eq([&host.id().name]) {
-            Raft::check_log_length(&config, &**data.disk())?;
-        }
         let raft = Raft::start_with(config, section.rows, dependencies)?;
         let catalogue = Catalogue::open(host, &raft)?;
         let main = raft.group(MAIN, voters).await?;

@@ -2,6 +2,7 @@
 
 mod data;
 mod flags;
+mod folder;
 mod section;
 
 use std::{fmt, sync::Arc, time::Duration};
@@ -85,6 +86,12 @@ impl ReplicaSets {
         late: LateWrites,
     ) -> Result<ReplicaSet, BoxError> {
         let (sets, cluster) = (host.get::<ReplicaCapability>()?, host.cluster()?);
+        // A node without its tokens refuses them all, and the alarm for damaged ones advises their removal.
+        if let Some((dir, data)) = config.dir.as_ref().zip(host.data_dir().ok())
+            && config.name != "access"
+        {
+            folder::check(data, dir)?;
+        }
         let (journal, hlc) = (sets.section.journal, Arc::clone(host.hlc()));
         let set = ReplicaSet::start_with(config, journal, host.transport()?, hlc, host.fork_rng())?;
         set.leave_with(cluster, late);

@@ -18,7 +18,7 @@
 use std::{
     fmt, io,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, atomic::AtomicU64},
     thread,
 };
 
@@ -39,6 +39,7 @@ use crate::{
 
 mod error;
 mod files;
+pub(crate) mod flushed;
 mod recovery;
 mod state;
 mod writer;
@@ -172,7 +173,7 @@ impl Log {
         config: LogConfig,
         recovery: Recovery,
     ) -> Result<Self, OpenError> {
-        let first = recovery.report().first;
+        let Recovered { first, last, .. } = recovery.report();
         let Recovery { segments, tail, next, .. } = recovery;
         let shared = Arc::new(Shared {
             waiting: Mutex::new(WriteQueue {
@@ -193,8 +194,9 @@ impl Log {
             dir: dir.to_owned(),
             segments: Mutex::new(segments),
             spare: Mutex::new(None),
+            flushed: AtomicU64::new(last.0),
         });
-        let mut writer = Writer::new(Arc::clone(&shared), tail);
+        let mut writer = Writer::new(Arc::clone(&shared), tail, last);
         let work = match &shared.wake {
             WriterSignal::Thread(_) => {
                 let thread = thread::Builder::new().name("purlin-log".to_owned());
@@ -388,7 +390,7 @@ mod tests {
     use super::*;
     use crate::disk::{DiskLock, LockError, RealDisk};
 
-    /// A disk that signals each rename and delays it until the test replies or a timeout expires.
+    /// A disk that signals each rename of the spare, and delays it until the test replies or a timeout expires.
     #[derive(Debug)]
     struct SlowToRename {
         renaming: mpsc::SyncSender<()>,
@@ -413,9 +415,11 @@ mod tests {
         }
 
         fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-            self.renaming.send(()).map_err(io::Error::other)?;
-            // The timeout prevents a deadlock: the test may be blocked on this rename.
-            let _resumed = self.resume.lock().recv_timeout(Duration::from_millis(100));
+            if from.ends_with(SPARE) {
+                self.renaming.send(()).map_err(io::Error::other)?;
+                // The timeout prevents a deadlock: the test may be blocked on this rename.
+                let _resumed = self.resume.lock().recv_timeout(Duration::from_millis(100));
+            }
             RealDisk.rename(from, to)
         }
 

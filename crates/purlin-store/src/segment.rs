@@ -7,8 +7,8 @@
 //! after the invalid one was flushed, or if another segment follows, the log is corrupt and refuses
 //! to open.
 //!
-//! Corruption in the last batch is indistinguishable from a torn tail, because no later record
-//! proves that the batch was flushed.
+//! Within a segment, corruption in the last batch looks like a torn tail, because no later record
+//! proves that the batch was flushed. The log's file `flushed` tells the two apart.
 //!
 //! # Source
 //! Alagappan et al. 2018, "Protocol-Aware Recovery for Consensus-Based Storage", §3 (distinguishing

@@ -360,6 +360,25 @@ fn a_node_without_a_majority_ends_its_watches_and_sends_clients_elsewhere() {
 }
 
 #[test]
+fn a_node_without_a_majority_sends_the_waiters_of_a_lock_elsewhere() {
+    let cluster = Cluster::start(3);
+    let acquire = || {
+        let mut stream = TcpStream::connect(("127.0.0.1", cluster.http_port)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let (path, port) = ("/v1/locks/a?ttl_ms=600000&wait_ms=600000", cluster.http_port);
+        write!(stream, "POST {path} HTTP/1.1\r\nhost: 127.0.0.1:{port}\r\norigin: http://127.0.0.1:{port}\r\nconnection: close\r\n\r\n").unwrap();
+        BufReader::new(stream).lines().map(Result::unwrap)
+    };
+    wait_for(&cluster, 1, "kv put a one", 0, "");
+    assert!(acquire().any(|line| line.contains(r#""token""#)));
+    let mut waiter = acquire();
+    let is_queued = || get_json(cluster.http_port, "/v1/locks/a").filter(|it| it["waiting"] == 1);
+    wait_until_or("the request waits", TIMEOUT, is_queued, || cluster.logs());
+    [2, 3].into_iter().for_each(|node| cluster.signal(node, Signal::SIGKILL));
+    assert!(waiter.any(|line| line.contains(r#""advice":"retry_elsewhere""#)));
+}
+
+#[test]
 fn lost_nodes_that_return_stop_a_scope_that_the_survivor_has_founded_again() {
     let mut cluster = Cluster::start(3);
     cluster.signal(3, Signal::SIGKILL);
@@ -419,20 +438,21 @@ fn a_removal_does_not_count_on_a_node_with_a_hold() {
 }
 
 #[test]
-fn a_sole_voter_does_not_start_with_a_log_that_was_cut_short() {
-    let cluster = Cluster::start(1);
+fn a_sole_voter_whose_log_was_cut_short_serves_only_after_a_recovery() {
+    let mut cluster = Cluster::start(1);
+    wait_for(&cluster, 1, "kv put kept one", 0, "");
     wait_for(&cluster, 1, &format!("kv put a {}", "x".repeat(5_000)), 0, "");
     cluster.signal(1, Signal::SIGKILL);
     let path = cluster.dir().join(format!("n1/data/raft/log/{:020}.seg", 1));
     let bytes = fs::read(&path).unwrap();
     let value = bytes.windows(100).position(|it| it == [b'x'; 100]).unwrap();
     fs::write(&path, &bytes[..value + 100]).unwrap();
-    let config = cluster.dir().join("n1/purlin.toml");
-    let start = || {
-        let output = cluster.sandbox.run(&["node", "--config", config.to_str().unwrap()]);
-        String::from_utf8_lossy(&output.stderr).contains("was cut short").then_some(())
-    };
-    wait_until_or("the node refuses to start", TIMEOUT, start, || cluster.logs());
+    cluster.start_node(1);
+    wait_for(&cluster, 1, "status", 1, "purlin recover");
+    assert_ne!(run(&cluster, 1, "kv get kept").0, Some(0));
+    wait_for(&cluster, 1, "recover --yes-lose", 0, "");
+    wait_for(&cluster, 1, "kv get kept", 0, "one");
+    wait_until_ready(&cluster, 1);
 }
 
 #[test]

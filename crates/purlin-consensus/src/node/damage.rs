@@ -1,4 +1,4 @@
-//! Opens a group's snapshot or file of rows, and replaces it if it is damaged.
+//! Opens the node's log, and a group's snapshot or file of rows. Replaces those two if they are damaged.
 //!
 //! | situation | action |
 //! |---|---|
@@ -16,9 +16,12 @@ use std::{
 use futures_util::future::BoxFuture;
 use purlin_core::NodeName;
 use purlin_rows::Fault;
-use purlin_store::{SharedLog, shared::GroupId};
+use purlin_store::{
+    Disk, OpenError, SharedLog,
+    shared::{self, GroupId, SharedOpenError},
+};
 
-use super::{GroupError, Inner, Kind, Raft, ReopenMode};
+use super::{GroupError, Inner, Kind, Raft, RaftConfig, ReopenMode, StartError};
 use crate::{
     engine::{Engine, OpenRows, SnapshotCheck},
     group::GroupState,
@@ -38,6 +41,34 @@ pub(super) struct Opening<'a> {
     pub(super) contacts: &'a BTreeSet<NodeName>,
     /// The stopped engine whose files are opened again.
     pub(super) previous: Option<Engine>,
+}
+
+/// Opens the log of all groups. If only its end is missing, each group keeps its entries under a new log
+/// number. Such a log votes again when a majority has admitted it, or when an operator recovers from it.
+pub(super) fn open_log(disk: &Arc<dyn Disk>, config: &RaftConfig) -> Result<SharedLog, StartError> {
+    let dir = config.dir.join("log");
+    let open = || SharedLog::open(Arc::clone(disk), &dir, config.log.clone());
+    let opened = open();
+    let Err(SharedOpenError::Log { error: OpenError::Shortened { last, flushed, .. }, .. }) =
+        &opened
+    else {
+        return Ok(opened?);
+    };
+    let failed = |why: String| StartError::Io { path: dir.clone(), error: io::Error::other(why) };
+    let found = shared::verify(&**disk, &dir).map_err(|error| failed(error.to_string()))?;
+    if found.groups.iter().any(|group| !group.lost.is_empty()) {
+        let advice = format!("`purlin raft log verify {}` lists the damage", dir.display());
+        return Err(failed(format!(
+            "the log was cut short, and lacks earlier entries too; {advice}"
+        )));
+    }
+    tracing::error!(
+        dir = %dir.display(), %last, %flushed,
+        "the Raft log was cut short: this node does not vote until a majority admits it again; \
+         without one, see `purlin recover`"
+    );
+    shared::repair(&**disk, &dir).map_err(|error| failed(error.to_string()))?;
+    Ok(open()?)
 }
 
 impl Raft {

@@ -2,10 +2,11 @@
 
 use std::{path::Path, sync::Arc};
 
-use purlin_store::{Disk, Log, LogConfig};
+use purlin_store::{Disk, Log, LogConfig, Lsn, OpenError};
 
 use super::{config::ReplicaConfig, error::StartError};
 use crate::{
+    digest::Leaf,
     journal::{JournalConfig, Record},
     sync::{Output, Sync},
     view::View,
@@ -82,8 +83,14 @@ fn recover(
     size: &mut LogSize,
 ) -> Result<Log, StartError> {
     let mut failed = None;
+    // Whether the first part of a snapshot was read, and after it the last part.
+    let (mut has_first_part, mut has_snapshot) = (false, false);
     let each = |lsn, bytes: &[u8]| match Record::decode(bytes) {
         Ok(record) => {
+            if let Record::Part(part) = &record {
+                has_first_part |= part.from == Leaf(0);
+                has_snapshot |= has_first_part && part.to.is_none();
+            }
             size.add(&record, bytes.len());
             sync.recover(&record);
         }
@@ -95,6 +102,11 @@ fn recover(
     if let Some((lsn, error)) = failed {
         let file = Log::file_of(&**disk, dir, lsn);
         return Err(StartError::Record { file, lsn, error });
+    }
+    // Only a complete snapshot replaces the first records.
+    if recovered.first > Lsn(1) && !has_snapshot {
+        let path = Log::file_of(&**disk, dir, recovered.first);
+        return Err(OpenError::Hole { path, found: recovered.first, expected: Lsn(1) }.into());
     }
     if recovered.torn_bytes > 0 {
         let bytes = recovered.torn_bytes;
@@ -112,7 +124,7 @@ mod tests {
     use purlin_store::{FaultyDisk, disk::CrashStyle};
 
     use super::*;
-    use crate::{digest::Leaf, slot::Slot, store::Store, sync::SyncConfig};
+    use crate::{slot::Slot, store::Store, sync::SyncConfig};
 
     fn sync(incarnation: u64) -> Sync {
         let id = NodeId::new(NodeName::parse("n1").unwrap(), Incarnation(incarnation));
@@ -172,6 +184,23 @@ mod tests {
                 assert_eq!(count, Some(i128::from(n)), "key {n} after {steps} steps");
             }
             assert_eq!(again.view.len(), again.sync.store().len());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_log_that_lacks_any_one_segment_is_refused() {
+        for missing in 1..=3 {
+            let mut config = ReplicaConfig::new(ServiceId(30), "state");
+            (config.dir, config.disk) = (Some("/state".into()), FaultyDisk::new(1).mount());
+            let journal = JournalConfig { segment_bytes: 1, ..JournalConfig::default() };
+            let log = Recovered::open(&config, journal, sync(1)).unwrap().log.unwrap();
+            for tag in 1..=3 {
+                log.append(Record::Pruned(NodeTag(tag)).encode()).await.unwrap();
+            }
+            drop(log);
+            config.disk.remove(format!("/state/{missing:020}.seg").as_ref()).unwrap();
+            let opened = Recovered::open(&config, journal, sync(2));
+            assert!(matches!(opened, Err(StartError::Open(_))), "segment {missing}");
         }
     }
 

@@ -99,6 +99,21 @@ pub enum OpenError {
         /// The LSN that the segment should begin with.
         expected: Lsn,
     },
+    /// The last acknowledged records are missing or corrupt, as after an interrupted copy.
+    #[error(
+        "the log in {dir} was cut short: it ends at record {last}, but had at least {flushed}; put its \
+         files back; or remove the directory if other nodes have its data; or write 0 into \
+         {dir}/flushed to continue without the lost changes"
+    )]
+    #[non_exhaustive]
+    Shortened {
+        /// The directory of the log.
+        dir: PathBuf,
+        /// The last intact record.
+        last: Lsn,
+        /// A later record that the log had.
+        flushed: Lsn,
+    },
     /// A segment was written by another release.
     #[error("{path}: {error}")]
     Header {

@@ -10,6 +10,7 @@ use crate::{
     log::{
         error::{OpenError, io_error},
         files::{RecordLocation, SPARE, Segment, Tail, first_lsn_of},
+        flushed::{self, Flushed},
     },
     record::Lsn,
     segment::{self, End, HeaderError, SEGMENT_HEADER_BYTES},
@@ -33,6 +34,8 @@ pub(super) struct Recovery {
     /// The LSN after the last record.
     pub(super) next: Lsn,
     torn_bytes: usize,
+    dir: PathBuf,
+    flushed: Flushed,
 }
 
 impl Recovery {
@@ -54,7 +57,15 @@ impl Recovery {
         }
         let paths: Vec<PathBuf> =
             names.iter().filter(|name| name.ends_with(".seg")).map(|name| dir.join(name)).collect();
-        let mut recovery = Self { segments: Vec::new(), tail: None, next: Lsn(1), torn_bytes: 0 };
+        let flushed = Flushed::read(disk, dir).map_err(io_error(&dir.join(flushed::FILE)))?;
+        let mut recovery = Self {
+            segments: Vec::new(),
+            tail: None,
+            next: Lsn(1),
+            torn_bytes: 0,
+            dir: dir.to_owned(),
+            flushed,
+        };
         for (n, path) in paths.iter().enumerate() {
             let is_last = n + 1 == paths.len();
             let file = disk.open(path, false).map_err(io_error(path))?;
@@ -71,6 +82,7 @@ impl Recovery {
                 recovery.replay(disk, path, file, len, is_last, each)?;
             }
         }
+        recovery.check_end(&[])?;
         // The last segment's directory entry may not be durable either.
         disk.sync_dir(dir).map_err(io_error(dir))?;
         Ok(recovery)
@@ -79,6 +91,12 @@ impl Recovery {
     pub(super) fn report(&self) -> Recovered {
         let first = self.segments.first().map_or(self.next, |segment| segment.first);
         Recovered { first, last: Lsn(self.next.0 - 1), torn_bytes: self.torn_bytes }
+    }
+
+    /// Fails if the log has flushed a record after those that were read. `rest` follows them.
+    fn check_end(&self, rest: &[u8]) -> Result<(), OpenError> {
+        let Some(flushed) = self.flushed.missing(self.next, rest) else { return Ok(()) };
+        Err(OpenError::Shortened { dir: self.dir.clone(), last: self.report().last, flushed })
     }
 
     /// Adds a segment, which must begin where the previous segment ends.
@@ -113,6 +131,7 @@ impl Recovery {
                     let (path, expected) = (path.to_owned(), named);
                     return Err(OpenError::Damaged { path, offset, expected, next });
                 }
+                self.check_end(&[])?;
                 self.torn_bytes += bytes.iter().filter(|&&byte| byte != 0).count();
                 disk.remove(path).map_err(io_error(path))?;
                 return Ok(());
@@ -126,7 +145,10 @@ impl Recovery {
         self.next = after;
         match end {
             End::Clean => {}
-            End::Torn { bytes } if is_last => self.torn_bytes += bytes,
+            End::Torn { bytes: torn } if is_last => {
+                self.check_end(&bytes[offset..])?;
+                self.torn_bytes += torn;
+            }
             End::Torn { .. } => {
                 let path = path.to_owned();
                 return Err(OpenError::Damaged {

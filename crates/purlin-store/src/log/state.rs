@@ -1,6 +1,12 @@
 //! The state that a log's handles share with its writer.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::Notify;
@@ -72,6 +78,8 @@ pub(super) struct Shared {
     pub(super) dir: PathBuf,
     pub(super) segments: Mutex<Vec<Segment>>,
     pub(super) spare: Mutex<Option<Spare>>,
+    /// The last flushed record. Its segment is never removed, because the next open requires it.
+    pub(super) flushed: AtomicU64,
 }
 
 /// Wakes the writer when there is work.
@@ -91,14 +99,19 @@ impl WriterSignal {
 
 impl Shared {
     pub(super) fn has_obsolete_segment(&self, keep_from: Lsn) -> bool {
-        self.segments.lock().get(1).is_some_and(|second| second.first <= keep_from)
+        self.is_first_obsolete(&self.segments.lock(), keep_from)
+    }
+
+    fn is_first_obsolete(&self, segments: &[Segment], keep_from: Lsn) -> bool {
+        let keep_from = keep_from.min(Lsn(self.flushed.load(Ordering::Relaxed)));
+        segments.get(1).is_some_and(|second| second.first <= keep_from)
     }
 
     pub(super) fn remove_obsolete_segments(&self, keep_from: Lsn) -> usize {
         let mut obsolete = Vec::new();
         {
             let mut segments = self.segments.lock();
-            while segments.get(1).is_some_and(|second| second.first <= keep_from) {
+            while self.is_first_obsolete(&segments, keep_from) {
                 obsolete.push(segments.remove(0));
             }
         }

@@ -1,6 +1,9 @@
 //! Writes and flushes batches of queued records, and starts new segments.
 
-use std::{io, sync::Arc};
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering},
+};
 
 use parking_lot::Mutex;
 
@@ -9,6 +12,7 @@ use crate::{
     log::{
         error::AppendError,
         files::{RecordLocation, SPARE, Segment, Spare, Tail, segment_path},
+        flushed::FlushedFile,
         state::{Callback, PendingAppend, PendingAppends, Shared, StopReason, WriterSignal},
     },
     record::Lsn,
@@ -22,6 +26,8 @@ pub(super) struct Writer {
     tail: Option<Tail>,
     shared: Arc<Shared>,
     in_flight: Option<Batch>,
+    /// `None` until the log has a segment, or if the disk was too full to create the file.
+    flushed: Option<FlushedFile>,
 }
 
 /// Records that are written but not yet flushed.
@@ -68,8 +74,11 @@ impl Drop for CloseOnDrop {
 }
 
 impl Writer {
-    pub(super) fn new(shared: Arc<Shared>, tail: Option<Tail>) -> Self {
-        Self { tail, shared, in_flight: None }
+    pub(super) fn new(shared: Arc<Shared>, tail: Option<Tail>, last: Lsn) -> Self {
+        // After a failure, the next roll tries again.
+        let open = || FlushedFile::open(&*shared.disk, &shared.dir, last).ok();
+        let flushed = (tail.is_some() || last > Lsn(0)).then(open).flatten();
+        Self { tail, shared, in_flight: None, flushed }
     }
 
     pub(super) fn run_thread(&mut self) {
@@ -121,6 +130,11 @@ impl Writer {
                     let (segment, base) = (tail.first, tail.offset);
                     tail.offset += bytes.len() as u64;
                     self.reuse(bytes);
+                    let last = acks[acks.len() - 1].lsn;
+                    self.shared.flushed.store(last.0, Ordering::Relaxed);
+                    if let Some(flushed) = &self.flushed {
+                        flushed.advance(last);
+                    }
                     completions.0.extend(acks.into_iter().map(
                         |PendingAppend { lsn, at, done }| {
                             (done, Ok(RecordLocation { lsn, segment, offset: base + at as u64 }))
@@ -203,6 +217,10 @@ impl Writer {
     /// Begins a segment whose first record is `first`.
     fn roll(&mut self, first: Lsn, need: u64) -> Result<(), WriteFailure> {
         let shared = &*self.shared;
+        if self.flushed.is_none() {
+            let opened = FlushedFile::open(&*shared.disk, &shared.dir, Lsn(first.0 - 1));
+            self.flushed = Some(opened.map_err(WriteFailure::Write)?);
+        }
         let path = segment_path(&shared.dir, first);
         let header_bytes = SEGMENT_HEADER_BYTES as u64;
         let need = header_bytes + need;

@@ -29,7 +29,11 @@ use super::{
 };
 use crate::{
     disk::{self, Disk},
-    log::{RecordLocation, first_lsn_of, segment_path},
+    log::{
+        RecordLocation, first_lsn_of,
+        flushed::{Flushed, FlushedFile},
+        segment_path,
+    },
     record::{self, Found, HEADER_BYTES, Lsn, RECORD_BYTES_MAX},
     segment::{self, HeaderError, SEGMENT_HEADER_BYTES},
 };
@@ -150,7 +154,12 @@ pub fn repair(disk: &dyn Disk, dir: &Path) -> Result<Verified, VerifyError> {
     if found.is_intact() {
         return Ok(found);
     }
+    // The file `flushed` may be missing, and erasing an incomplete record must not hide the damage.
+    if let Some(end) = found.damage.last().filter(|it| it.records.end > next.0) {
+        FlushedFile::replace(disk, dir, Lsn(end.records.end - 1)).map_err(io_error(dir))?;
+    }
     if let Some(torn) = &torn {
+        remove_summary(disk, &torn.path).map_err(io_error(&torn.path))?;
         torn.write(disk)?;
     }
     if let Some(path) = &unfinished {
@@ -158,6 +167,7 @@ pub fn repair(disk: &dyn Disk, dir: &Path) -> Result<Verified, VerifyError> {
     }
     // Write the rollbacks first. Without them, the fillers would only hide the corruption.
     let path = segment_path(dir, next);
+    remove_summary(disk, &path).map_err(io_error(&path))?;
     disk::replace(disk, &path, &rollbacks(&found.groups, next)).map_err(io_error(&path))?;
     for wipe in &wipes {
         remove_summary(disk, &wipe.path).map_err(io_error(&wipe.path))?;
@@ -166,7 +176,8 @@ pub fn repair(disk: &dyn Disk, dir: &Path) -> Result<Verified, VerifyError> {
     for fill in &fills {
         fill.write(disk, dir)?;
     }
-    disk.sync_dir(dir).map_err(io_error(dir))?;
+    // This also flushes the directory.
+    FlushedFile::replace(disk, dir, Lsn(next.0 - 1)).map_err(io_error(dir))?;
     Ok(found)
 }
 
@@ -366,13 +377,25 @@ impl Inspection {
             indexes: Indexes::default(),
             untrusted: Untrusted::default(),
         };
+        let mut bytes = Vec::new();
         for (n, name) in names.iter().enumerate() {
             let path = dir.join(name);
-            let bytes = disk::read(disk, &path).map_err(io_error(&path))?.unwrap_or_default();
+            bytes = disk::read(disk, &path).map_err(io_error(&path))?.unwrap_or_default();
             inspection.segment(disk, dir, &path, &bytes, n + 1 == names.len())?;
         }
+        inspection.end(dir, Flushed::read(disk, dir).map_err(io_error(dir))?, &bytes);
         inspection.groups();
         Ok(inspection)
+    }
+
+    /// Reports the flushed records that are missing after the last intact one.
+    fn end(&mut self, dir: &Path, flushed: Flushed, last_segment: &[u8]) {
+        let offset = self.torn.as_ref().and_then(|it| usize::try_from(it.bytes.start).ok());
+        let rest = offset.and_then(|it| last_segment.get(it..)).unwrap_or_default();
+        if let Some(last) = flushed.missing(self.next, rest) {
+            self.damage(&segment_path(dir, self.next), 0..0, self.next.0..last.next().0, None);
+            self.found.torn_bytes = 0;
+        }
     }
 
     fn segment(

@@ -720,12 +720,15 @@ async fn corrupted(seed: u64) -> (FaultyDisk, BTreeMap<GroupId, Vec<Model>>) {
     }
     drop(log);
     let names = segments(&disk);
-    // Pick any segment. Corruption of the last record is undetectable, because no later record
-    // proves that it was flushed.
     let victim = Path::new(DIR).join(&names[rng.below(names.len())]);
     let length = disk::read(&disk, &victim).unwrap().unwrap();
     let written = length.iter().rposition(|&byte| byte != 0).unwrap();
-    match rng.below(4) {
+    match rng.below(5) {
+        4 => {
+            let file = disk.open(&Path::new(DIR).join(&names[names.len() - 1]), false).unwrap();
+            file.set_len(rng.next_u64() % file.len().unwrap()).unwrap();
+            file.sync_data().unwrap();
+        }
         0 if names.len() > 2 => {
             let missing = 1 + rng.below(names.len() - 2);
             disk.remove(&Path::new(DIR).join(&names[missing])).unwrap();
@@ -782,10 +785,7 @@ async fn repaired(seed: u64) -> bool {
             assert!(is_flagged || !exists, "{context}");
             continue;
         }
-        // No later record proves that the last records were flushed. Those that overlap the 64
-        // corrupted bytes may look like a torn write or disappear.
-        let mut possible = states.iter().rev().take(4);
-        assert!(possible.any(|state| now == *state), "{context}");
+        assert_eq!(Some(&now), states.last(), "{context}");
     }
     append(&log.group(GroupId(9)), &[10]).await.unwrap();
     found.is_intact()
@@ -879,6 +879,8 @@ async fn appends_after_an_unfinished_segment_follow_the_summarized_segments() {
     let last = disk.open(&Path::new(DIR).join(&names[names.len() - 1]), false).unwrap();
     last.set_len(0).unwrap();
     last.sync_data().unwrap();
+    // A crash in the creation of a segment comes before the flush of its record.
+    disk::replace(&disk, &Path::new(DIR).join("flushed"), b"0").unwrap();
     disk.sync_dir(Path::new(DIR)).unwrap();
     let log = open(&disk).unwrap();
     assert_eq!(log.group(GroupId(2)).bounds(), 0..3);

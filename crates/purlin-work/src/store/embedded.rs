@@ -1,7 +1,6 @@
 //! The back end for one node: a log of batches and a snapshot, in one directory.
 //!
 //! A log record is a batch followed by its wall time and its log time, each a little-endian `u64`.
-//! The file `last` has the decimal number of the last batch before a clean stop, on two equal lines. Format 1.
 
 mod log_clock;
 mod snapshot;
@@ -15,7 +14,7 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use purlin_core::{Clock, Outcome};
-use purlin_store::{AppendError, Disk, DiskLock, Log, LogConfig, Lsn, Pace, disk, record};
+use purlin_store::{AppendError, Disk, DiskLock, Log, LogConfig, Lsn, Pace, record};
 use purlin_work_engine::{Command, Engine, Now, Query, QueryResult, Reply, sabotage::Sabotage};
 use tokio::{sync::Mutex, task::JoinHandle};
 
@@ -24,9 +23,6 @@ use super::{
     Store, StoreError, StoreFuture, format,
     replica::{self, Replica, SNAPSHOT_EVERY_BYTES, offload, snapshot_threshold, unknown},
 };
-
-/// Without this file, a log that was cut short would look like one whose last write a crash has torn.
-const LAST_FILE: &str = "last";
 
 /// The settings of an [`EmbeddedStore`].
 #[derive(Debug, Clone)]
@@ -150,17 +146,8 @@ impl Store for EmbeddedStore {
         Box::pin(async move {
             self.replica.stop(StoreError::Closed);
             let mut files = self.files.lock().await;
-            let Some(Files { directory, last, snapshot, .. }) = files.take() else { return };
-            if let Some(snapshot) = snapshot {
+            if let Some(snapshot) = files.take().and_then(|files| files.snapshot) {
                 drop(snapshot.await);
-            }
-            let written = offload(directory.disk.pace() == Pace::Blocks, move || {
-                let (path, text) =
-                    (directory.config.dir.join(LAST_FILE), format!("{:020}\n", last.0).repeat(2));
-                disk::replace(&*directory.disk, &path, text.as_bytes()).map_err(|it| it.to_string())
-            });
-            if let Err(error) = written.await {
-                tracing::debug!(error, "cannot record the end of the job log");
             }
         })
     }
@@ -191,8 +178,6 @@ struct Directory {
 /// The state of the writer.
 struct Files {
     directory: Arc<Directory>,
-    /// The last batch that is flushed.
-    last: Lsn,
     /// The bytes appended since the last snapshot began.
     log_bytes: u64,
     snapshot_bytes: u64,
@@ -229,22 +214,9 @@ impl Files {
                 found.first, found.last
             ));
         }
-        let marked = disk::read(&*disk, &dir.join(LAST_FILE)).map_err(|error| error.to_string())?;
-        let marked = marked.and_then(|text| {
-            let (first, second) = str::from_utf8(&text).ok()?.split_once('\n')?;
-            first.parse::<u64>().ok().filter(|_| first == second.trim_end())
-        });
-        if let Some(marked) = marked.filter(|it| *it >= next.0) {
-            return Err(format!(
-                "the log ends at batch {}, but had {marked} at the last stop: restore the directory from a \
-                 backup, or delete the file {LAST_FILE} in it to continue without the lost changes",
-                next.0 - 1
-            ));
-        }
         log.forget_before(last);
         let directory = Arc::new(Directory { config, disk, log, _lock: lock });
-        let last = Lsn(next.0 - 1);
-        Ok((Self { directory, last, log_bytes, snapshot_bytes: bytes, snapshot: None }, engine))
+        Ok((Self { directory, log_bytes, snapshot_bytes: bytes, snapshot: None }, engine))
     }
 
     async fn execute(&mut self, replica: &Replica, batch: &[u8]) -> Result<Vec<Reply>, StoreError> {
@@ -265,7 +237,7 @@ impl Files {
             });
         }
         let replies = replica.apply(lsn.0, now, batch).await.map_err(|error| unknown(&error))?;
-        (self.last, self.log_bytes) = (lsn, self.log_bytes + bytes);
+        self.log_bytes += bytes;
         self.snapshot_if_due(replica, lsn).await;
         Ok(replies)
     }

@@ -149,12 +149,12 @@ async fn a_damaged_or_missing_snapshot_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_log_that_was_cut_short_after_a_clean_stop_is_refused() {
+async fn a_log_that_was_cut_short_is_refused() {
     let disk = disk_with_jobs(3).await;
     let segment = format!("/work/{:020}.seg", 1);
     disk.mount().open(segment.as_ref(), false).unwrap().set_len(0).unwrap();
-    assert_refused(&disk, "the log ends at batch 0, but had 3").await;
-    disk.mount().remove("/work/last".as_ref()).unwrap();
+    assert_refused(&disk, "it ends at record 0, but had at least 3").await;
+    disk::replace(&*disk.mount(), "/work/flushed".as_ref(), b"0\n").unwrap();
     assert!(numbers(&open(&disk).await.unwrap()).await.is_empty());
 }
 
