@@ -117,6 +117,9 @@ impl Feeds {
     /// Runs a task for each link that this cell receives on. Dropping the future ends them.
     pub(crate) async fn run(self: &Arc<Self>, gateway: &Arc<Gateway>) {
         let (mut tasks, mut seen) = (BTreeMap::<Link, JoinSet<()>>::new(), None);
+        let inherited =
+            gateway.state(|state| (state.federation != 0).then(|| state.exports.clone()));
+        let inherited = inherited.ok().flatten().unwrap_or_default();
         loop {
             let exports = gateway.state(|state| state.exports.clone()).unwrap_or_default();
             let current = Some((gateway.view.lock().version, exports.clone()));
@@ -128,10 +131,13 @@ impl Feeds {
                 for link in wanted {
                     tasks.entry(link.clone()).or_insert_with(|| {
                         let (export, mut task) = (exports[&link.0].clone(), JoinSet::new());
+                        // An earlier active gateway may have pulled the exports that existed before.
+                        let topics = topics::Sink::new(inherited.contains_key(&link.0));
                         task.spawn(Box::pin(Arc::clone(self).pull(
                             Arc::clone(gateway),
                             export,
                             link,
+                            topics,
                         )));
                         task
                     });
@@ -172,8 +178,14 @@ impl Feeds {
         });
     }
 
-    async fn pull(self: Arc<Self>, gateway: Arc<Gateway>, export: Export, link: Link) {
-        let (mut backoff, mut topics) = (RETRY, topics::Sink::default());
+    async fn pull(
+        self: Arc<Self>,
+        gateway: Arc<Gateway>,
+        export: Export,
+        link: Link,
+        mut topics: topics::Sink,
+    ) {
+        let mut backoff = RETRY;
         self.record(&link, Err(CellError::unavailable("connecting")));
         loop {
             let mut pages = 0;

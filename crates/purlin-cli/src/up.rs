@@ -186,7 +186,7 @@ impl RunningCluster {
     fn start(&mut self, files: NodeFiles, client: Client) -> CommandResult {
         let process = NodeProcess::spawn(&files, self.exit_sender.clone())?;
         self.nodes.push(ManagedNode {
-            files,
+            files: NodeFiles { is_new: false, ..files },
             client,
             process: Some(process),
             started: Instant::now(),

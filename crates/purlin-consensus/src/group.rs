@@ -150,8 +150,6 @@ pub(crate) struct GroupState {
     membership_checked_at: Mutex<Option<Instant>>,
     /// When the last [`GroupState::check_majority`] ended, and its result.
     majority_check: tokio::sync::Mutex<Option<(Instant, bool)>>,
-    /// Whether this node has stopped its log because the group was founded twice.
-    pub(crate) is_set_aside: AtomicBool,
     /// Whether the last leader that replied has a member with this node's name.
     pub(crate) is_listed: AtomicBool,
 }
@@ -187,7 +185,6 @@ impl GroupState {
             bounded: Mutex::new(None),
             membership_checked_at: Mutex::new(None),
             majority_check: tokio::sync::Mutex::new(None),
-            is_set_aside: false.into(),
             is_listed: false.into(),
         }
     }

@@ -21,20 +21,15 @@ use purlin_coordination::{
 };
 use purlin_core::{Advice, NodeName, Outcome};
 use purlin_handler::{ClusterHost, Problem};
-use purlin_host::Host;
 use purlin_net::rpc::Method;
 
 use crate::{groups, problems::kv_problem};
 
 /// Asks whether a node is draining or about to. Older releases reject it.
 const WILL_DRAIN: Method<(), bool> = Method::new("purlin.will_drain");
-/// Asks a gateway why the global group of its federation needs it.
-const GLOBAL_NEED: Method<(), Option<String>> = Method::new("purlin.global_need");
 
 /// The timeout for replies from other nodes.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
-/// A gateway first asks the gateways of other cells.
-const GLOBAL_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Counts the drain requests that this node is checking.
 #[derive(Debug)]
@@ -52,7 +47,7 @@ impl Drop for DrainIntent<'_> {
 }
 
 impl DrainGuard {
-    /// Registers the RPC handlers that report this node's intent, and its global vote, to other nodes.
+    /// Registers the RPC handler that reports this node's intent to other nodes.
     #[must_use]
     pub fn start(node: &ClusterHost) -> Self {
         let catalogue = node.service::<CoordinationCapability>().catalogue();
@@ -63,17 +58,7 @@ impl DrainGuard {
                 intents.load(Ordering::SeqCst) > 0 || progress.borrow().phase != Phase::Serving;
             std::future::ready(Ok(will_drain))
         });
-        let weak = node.downgrade();
-        let also_served = node.rpc().serve(GLOBAL_NEED, move |_, ()| {
-            let host = weak.upgrade();
-            async move {
-                Ok(match host {
-                    Some(host) => global_need(&host).await,
-                    None => None,
-                })
-            }
-        });
-        if let Err(error) = served.and(also_served) {
+        if let Err(error) = served {
             tracing::debug!(%error, "the drain RPC is already registered");
         }
         guard
@@ -84,10 +69,6 @@ impl DrainGuard {
         self.0.fetch_add(1, Ordering::SeqCst);
         DrainIntent(self)
     }
-}
-
-async fn global_need(host: &Host) -> Option<String> {
-    host.started::<CoordinationCapability>()?.catalogue()?.global()?.need().await
 }
 
 /// Refuses if a group has a majority with this node and none without it. The last running member
@@ -155,17 +136,7 @@ async fn check_once(
         .marks()
         .await
         .map_err(|error| not_safe(name, &format!("group main does not answer: {error}")))?;
-    let global = async {
-        match *name == node.id().name {
-            true => Ok(global_need(node).await),
-            false => node.rpc().call(name, GLOBAL_NEED, &(), GLOBAL_TIMEOUT).await,
-        }
-    };
-    let (global, (survey, mut stopping)) = tokio::join!(global, Box::pin(survey(node, catalogue)));
-    let global = global.unwrap_or_else(|error| {
-        let is_late = error.outcome() == Outcome::Unknown && survey.replicas.contains_key(name);
-        is_late.then(|| format!("it has not said whether other cells need it: {error}"))
-    });
+    let (survey, mut stopping) = Box::pin(survey(node, catalogue)).await;
     let groups = survey.majorities(&BTreeSet::new());
     if node.cluster().view().get(name).is_none() && !groups.iter().any(|it| it.has_voter(name)) {
         let detail = format!("{name} is no member and no voter: see `purlin members`");
@@ -177,10 +148,11 @@ async fn check_once(
         BTreeSet::from_iter(held(&marks, own.copied().filter(|_| is_new).unwrap_or(u64::MAX)));
     stopping.extend(others.iter().cloned());
     stopping.remove(name);
-    let Some(mut why) = groups.iter().find_map(|group| group.needs(name, &stopping)).or(global)
-    else {
-        return Ok(own.is_some());
+    let why = match groups.iter().find_map(|group| group.needs(name, &stopping)) {
+        None => catalogue.global_need(name, &survey).await,
+        why => why,
     };
+    let Some(mut why) = why else { return Ok(own.is_some()) };
     if !others.is_empty() {
         let others = Vec::from_iter(others.iter().map(NodeName::as_str)).join(", ");
         why += &format!(" (a hold counts {others} as stopped)");

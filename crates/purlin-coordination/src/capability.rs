@@ -83,6 +83,7 @@ impl Capability for CoordinationCapability {
         ("raft.manage", Grant::Coordination),
         (catalogue::SURVEY_METHOD, Grant::Coordination),
         (catalogue::TOLERANCE_METHOD, Grant::Coordination),
+        (catalogue::NEED_METHOD, Grant::Coordination),
         (catalogue::DIGEST_METHOD, Grant::Coordination),
         (catalogue::RECOVER_METHOD, Grant::Operations),
         ("raft.append", Grant::Vote),
@@ -147,6 +148,11 @@ impl Capability for CoordinationCapability {
         let config = Self::raft_config(host, &section, data);
         let raft = Raft::start_with(config, section.rows, dependencies)?;
         let catalogue = Catalogue::open(host, &raft)?;
+        if voters.iter().eq([&host.id().name])
+            && raft.stored_replicas(&[MAIN.to_owned()]).is_empty()
+        {
+            history::wait_for_members(host).await;
+        }
         let main = raft.group(MAIN, voters).await?;
         let catalogue_task = catalogue.start(&main, section.rows.scrub_every);
         let coordinator = Coordinator::new(main.clone());

@@ -65,7 +65,7 @@ use crate::{
 
 pub(crate) use self::{
     digests::DIGEST_METHOD,
-    global::TOLERANCE_METHOD,
+    global::{NEED_METHOD, TOLERANCE_METHOD},
     settings::AUTOPILOT_KEY,
     survey::{RECOVER_METHOD, SURVEY_METHOD},
 };
@@ -177,15 +177,23 @@ impl Catalogue {
         self.0.kv.get_or_init(|| Coordinator::new(main.clone()).kv());
         let (catalogue, main) = (self.clone(), main.clone());
         let task = async move {
-            tokio::select! {
+            let duties = async {
+                tokio::select! {
+                    biased;
+                    () = Box::pin(catalogue.keep(&main)) => {}
+                    () = Box::pin(catalogue.pilot()) => {}
+                    () = Box::pin(catalogue.pilot_global()) => {}
+                    () = Box::pin(catalogue.follow_main()) => {}
+                    () = Box::pin(catalogue.compare_states(scrub_every)) => {}
+                }
+            };
+            let earlier = tokio::select! {
                 biased;
-                () = Box::pin(catalogue.watch_foundings(&main)) => {}
-                () = Box::pin(catalogue.keep(&main)) => {}
-                () = Box::pin(catalogue.pilot()) => {}
-                () = Box::pin(catalogue.pilot_global()) => {}
-                () = Box::pin(catalogue.follow_main()) => {}
-                () = Box::pin(catalogue.compare_states(scrub_every)) => {}
-            }
+                earlier = Box::pin(catalogue.watch_foundings(&main)) => earlier,
+                Some(earlier) = catalogue.0.raft.find_earlier_founding() => earlier,
+                () = duties => return,
+            };
+            catalogue.set_aside(&earlier).await;
         };
         Task(tokio::spawn(task).abort_handle())
     }
@@ -202,7 +210,7 @@ impl Catalogue {
         self.copy().groups.contains_key(group)
     }
 
-    /// Returns a counter that grows on every member before `purlin recover` changes any group.
+    /// Returns a counter that grows on every member before a recovery changes any group.
     #[must_use]
     pub fn announced_recoveries(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.0.announced_recoveries)

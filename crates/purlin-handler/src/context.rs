@@ -106,6 +106,16 @@ impl Context {
         waiting: impl Future<Output = T>,
         read: impl Fn() -> F,
     ) -> Result<Option<T>, Problem> {
+        self.unless_cut_off(self.0.closing.run_until_cancelled(waiting), read).await
+    }
+
+    /// As [`Context::long_poll`], but continues while the server stops.
+    #[doc(hidden)]
+    pub async fn unless_cut_off<T, F: Future<Output = Result<(), Problem>>>(
+        &self,
+        waiting: impl Future<Output = T>,
+        read: impl Fn() -> F,
+    ) -> Result<T, Problem> {
         let is_lost = async {
             loop {
                 let cut_off = Arc::clone(&self.1.lock().lasts);
@@ -117,7 +127,7 @@ impl Context {
         };
         tokio::select! {
             biased;
-            result = self.0.closing.run_until_cancelled(waiting) => Ok(result),
+            result = waiting => Ok(result),
             problem = is_lost => Err(problem),
         }
     }

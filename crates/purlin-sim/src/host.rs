@@ -56,6 +56,7 @@ pub(crate) struct Host {
     pub(crate) programs: Vec<Program>,
     pub(crate) pace: Pace,
     pub(crate) process: Option<HostProcess>,
+    pub(crate) has_booted: bool,
     /// Rules that block single channels. They are reapplied after a restart.
     pub(crate) channel_cuts: Vec<FaultRule>,
 }

@@ -43,6 +43,8 @@ pub struct Transaction(Arc<Mutex<Attempt>>);
 struct Attempt {
     /// The group of the first table that was used.
     group: Option<Arc<Group>>,
+    /// The last recovery against which that group's handles had been checked at that time.
+    recovery: u64,
     /// The tag of that table, if it is in a sharded store.
     tag: Option<String>,
     reads: BTreeMap<Vec<u8>, (Option<Bytes>, Time)>,
@@ -374,7 +376,10 @@ impl Attempt {
                  shard: give tables that change together one tag"
             )));
         }
-        let group = self.group.get_or_insert_with(|| Arc::clone(&table.group));
+        let group = self.group.get_or_insert_with(|| {
+            self.recovery = table.group.handles.checked();
+            Arc::clone(&table.group)
+        });
         if Arc::ptr_eq(group, &table.group) {
             return Ok(());
         }

@@ -191,11 +191,15 @@ pub(crate) fn report_gap(host: &purlin_host::WeakHost, pattern: &str, missed: u6
 pub(super) struct Sink {
     cursor: Option<Cursor>,
     missed: u64,
-    /// Whether the sender's outbox was replaced, with the messages that it still had.
+    /// Whether the active gateway of either cell was replaced, with the messages that it still had.
     has_unknown_gap: bool,
 }
 
 impl Sink {
+    pub(super) fn new(has_unknown_gap: bool) -> Self {
+        Self { has_unknown_gap, ..Self::default() }
+    }
+
     pub(super) fn ask(&self) -> ByteVec {
         wire::encode(&self.cursor)
     }
@@ -208,7 +212,8 @@ impl Sink {
         body: &[u8],
     ) -> Result<(), CellError> {
         let (cursor, page): (Cursor, Vec<Carried>) = wire::decode(body)?;
-        let is_replaced = self.cursor.replace(cursor).is_some_and(|(id, _)| id != cursor.0);
+        let is_replaced =
+            self.cursor.replace(cursor).map_or(self.has_unknown_gap, |(id, _)| id != cursor.0);
         self.has_unknown_gap |= is_replaced;
         // The header reaches only the subscribers of one topic, and only with a later message.
         let missed =

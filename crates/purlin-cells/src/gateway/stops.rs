@@ -38,13 +38,14 @@ impl Gateway {
         (self.global_replica(), is_held || self.catalogue.will_drain())
     }
 
-    /// Returns this gateway's name, the global group, and the other voters that are about to stop. `None`
-    /// unless this gateway is a voter.
-    async fn survey(&self) -> Option<(NodeName, Majority, BTreeSet<NodeName>)> {
-        let (federation, mut own) = (self.federation().ok()?, self.global_replica()?);
+    /// Returns the federation's name for `node` of this cell, the global group, and the other voters that are
+    /// about to stop. `None` unless `node` is a voter.
+    async fn survey(&self, node: &NodeName) -> Option<(NodeName, Majority, BTreeSet<NodeName>)> {
+        let (federation, mut own) = (self.federation().ok()?, self.global_replica());
         let (view, mut others) = (federation.rpc.cluster().view(), self.voters());
-        let me = view.me.name.clone();
-        others.contains(&me).then_some(())?;
+        let (me, voter) =
+            (view.me.name.clone(), gateway_name(&self.config.name, node.as_str()).ok()?);
+        others.contains(&voter).then_some(())?;
         others.retain(|it| *it != me && view.get(it).is_some_and(|it| it.is_reachable()));
         let (mut survey, mut earlier, mut stopping) =
             (Survey::default(), BTreeSet::new(), BTreeSet::new());
@@ -64,12 +65,18 @@ impl Gateway {
             }
         }
         // A leader of an earlier release does not report which voters are caught up.
-        if federation.global.leader().is_some_and(|it| earlier.contains(&it)) {
+        if let Some(own) = &mut own
+            && federation.global.leader().is_some_and(|it| earlier.contains(&it))
+        {
             own.leads = true;
             own.voters.iter_mut().flatten().for_each(|(.., is_current)| *is_current = true);
         }
-        add(me.clone(), Some(own));
-        Some((me, survey.majorities(&earlier).pop()?, stopping))
+        if me != voter && self.vote().await.1 {
+            stopping.insert(me.clone());
+        }
+        stopping.remove(&voter);
+        add(me, own);
+        Some((voter, survey.majorities(&earlier).pop()?, stopping))
     }
 
     /// Whether the global group has no majority of intact logs.
@@ -94,7 +101,7 @@ impl Gateway {
     /// Objects if the global group has a majority only with this gateway. A sole voter may drain.
     #[purlin_macros::compiled_once]
     pub(crate) async fn may_drain(&self) -> Result<(), Objection> {
-        let need = self.survey().await.filter(|_| self.voters().len() > 1);
+        let need = self.survey(self.group.node()).await.filter(|_| self.voters().len() > 1);
         let need = need.filter(|(me, global, stopping)| global.is_lost_without(me, stopping));
         match need.and_then(|(me, global, stopping)| global.needs(&me, &stopping)) {
             None => Ok(()),
@@ -107,10 +114,10 @@ impl Gateway {
 }
 
 impl GlobalGroup for Gateway {
-    fn need(&self) -> BoxFuture<'_, Option<String>> {
+    fn need<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Option<String>> {
         Box::pin(async {
-            let (me, global, stopping) = self.survey().await?;
-            global.needs(&me, &stopping)
+            let (voter, global, stopping) = self.survey(node).await?;
+            global.needs(&voter, &stopping)
         })
     }
 
@@ -122,7 +129,7 @@ impl GlobalGroup for Gateway {
                 return (false, None);
             }
             let tolerates = |global: Majority| global.tolerates(&BTreeSet::new()).unwrap_or(0);
-            (true, self.survey().await.map(|(_, global, _)| tolerates(global)))
+            (true, self.survey(self.group.node()).await.map(|(_, global, _)| tolerates(global)))
         })
     }
 

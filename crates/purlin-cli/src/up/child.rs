@@ -97,6 +97,9 @@ impl NodeProcess {
         for variable in files.identity_variables() {
             command.env_remove(variable);
         }
+        if files.is_new {
+            command.env("PURLIN_RAFT__FOUNDING_WAIT", "0s");
+        }
         let mut child = command.spawn().map_err(|error| failed("the process", error))?;
         let pid = child.id().expect("a child just spawned has not been waited for");
         // Take the pipe now, because `wait` would close it.

@@ -48,6 +48,8 @@ pub(super) struct NodeFiles {
     pub(super) log: PathBuf,
     pub(super) http_addr: SocketAddr,
     pub(super) cluster_addr: SocketAddr,
+    /// Whether its next start is the first one of a new cluster.
+    pub(super) is_new: bool,
 }
 
 impl Layout {
@@ -64,12 +66,13 @@ impl Layout {
         };
         files::private_dir(&dir).map_err(refused)?;
         let lock = lock_directory(&dir)?;
+        let is_new = !dir.join("ca").exists();
         let authority = DevAuthority::in_dir(dir.join("ca")).map_err(Failure::not_done)?;
         let token_file = dir.join("admin.token");
         let token = ensure_token(&token_file).map_err(refused)?;
         let mut nodes = Vec::with_capacity(plan.len());
         for node in plan {
-            let files = NodeFiles::of(&dir, node);
+            let files = NodeFiles::of(&dir, node, is_new);
             files::private_dir(&files.dir).map_err(refused)?;
             authority.store_for(&node.name, &files.dir).map_err(Failure::not_done)?;
             let mut config = files.config(plan, args, cell.map(Cell::name));
@@ -136,12 +139,13 @@ fn fresh_token(path: &Path) -> io::Result<Secret> {
 }
 
 impl NodeFiles {
-    fn of(dir: &Path, node: &NodePlan) -> Self {
+    fn of(dir: &Path, node: &NodePlan, is_new: bool) -> Self {
         let here = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let dir = dir.join(&node.name);
         Self {
             name: node.name.clone(),
             log: dir.join("log"),
+            is_new,
             dir,
             http_addr: here(node.http_port),
             cluster_addr: here(node.cluster_port),

@@ -18,7 +18,7 @@ use purlin_net::policy::Action;
 use purlin_net::rpc::{RawRequest, Rejection};
 use tokio::{task::AbortHandle, time::Instant};
 
-use super::{Inner, ManageError, Raft, founding, management::ManageRequest, reopen::ReopenMode};
+use super::{Inner, ManageError, Raft, management::ManageRequest, reopen::ReopenMode};
 use crate::engine::{Engine, Identity};
 
 /// Timeout for asking another node to describe its log.
@@ -112,13 +112,7 @@ struct Task {
 
 impl Task {
     async fn run(self) {
-        let founding = founding::check(&self.owner, &self.group, &self.engine);
-        tokio::join!(
-            self.check_log_owner(),
-            self.check_log_is_current(),
-            self.enter_group(),
-            founding
-        );
+        tokio::join!(self.check_log_owner(), self.check_log_is_current(), self.enter_group());
     }
 
     /// Renumbers the log if it belongs to another member, after a disk copy or a rename of the

@@ -161,6 +161,9 @@ impl Raft {
         if !yes_lose {
             return Ok(recovery);
         }
+        if let Some(registrar) = self.0.registrar.get() {
+            registrar.before_recovery().await;
+        }
         group_state.forget_session();
         let mark = self.0.rng.lock().next_u64();
         let (machine, was_blank) = (engine.applied().status().0, engine.is_blank());

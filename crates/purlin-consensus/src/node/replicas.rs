@@ -36,6 +36,11 @@ pub trait Registrar: Send + Sync + 'static {
         logs: &BTreeMap<NodeName, u64>,
     ) -> BoxFuture<'static, bool>;
 
+    /// Notifies the other nodes that this node is about to recover a group.
+    fn before_recovery(&self) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::ready(()))
+    }
+
     /// Returns the encoded requests that a recovered group applies first. Each may apply twice.
     fn after_recovery(&self, _group: &str, _machine: &str) -> Vec<Bytes> {
         Vec::new()
@@ -221,9 +226,7 @@ impl Raft {
             return VoteState::Unknown;
         }
         let Some(engine) = group.engine() else {
-            if !group.is_listed.load(Ordering::Relaxed)
-                || group.is_set_aside.load(Ordering::Relaxed)
-            {
+            if !group.is_listed.load(Ordering::Relaxed) {
                 return VoteState::NoMember;
             }
             if let Err(error) = self.reopen(group.id, ReopenMode::Join).await {

@@ -117,7 +117,7 @@ async fn set_autopilot(
         return Err(Problem::bad_input("dead_after_ms", &ms.to_string(), "1 s to 30 days", detail));
     }
     catalogue.read_now().await.map_err(|error| kv_problem(&error))?;
-    let before = catalogue.autopilot();
+    let before = catalogue.last_autopilot();
     let dead_after = request
         .dead_after_ms
         .map(Duration::from_millis)

@@ -41,6 +41,8 @@ use crate::{
 const TTL: Duration = Duration::from_secs(10);
 /// The longest that a request may wait in a queue. To wait longer, the client retries.
 const WAIT_MS_MAX: u64 = 10 * 60 * 1000;
+/// How long a lock's group has to answer once this node counts as cut off.
+const MAJORITY_WITHIN: Duration = Duration::from_secs(1);
 /// The maximum number of locks or elections per page.
 const PAGE_MAX: usize = 1_000;
 
@@ -66,21 +68,35 @@ async fn acquire(
     reserved::check_lock(context.host(), &name)?;
     let space = Space::of(&context, &params).await?;
     let (name, options) = (&name, &options(&params, Bytes::new())?);
-    let guard = match params.get("mode") {
-        None | Some("exclusive") => {
-            space.on(name, |it| async move { it.locks().lock(name, options.clone()).await }).await
-        }
-        Some("shared") => {
-            space
-                .on(name, |it| async move { it.locks().lock_shared(name, options.clone()).await })
-                .await
-        }
+    let is_shared = match params.get("mode") {
+        None | Some("exclusive") => false,
+        Some("shared") => true,
         Some(other) => {
             let detail = format!("mode must be exclusive or shared, not {other:?}");
             return Err(Problem::bad_input("mode", other, "exclusive or shared", detail));
         }
     };
+    let claim = space.on(name, |it| async move {
+        match is_shared {
+            true => it.locks().lock_shared(name, options.clone()).await,
+            false => it.locks().lock(name, options.clone()).await,
+        }
+    });
+    let guard = context.unless_cut_off(claim, || check_majority(&space, name, options)).await?;
     Ok(Json(detach(guard.map_err(|error| lock_problem(&error))?)))
+}
+
+/// Ends a claim that waits, unless the group that has `name` answers. The claim expires with its lease.
+async fn check_majority(space: &Space, name: &str, options: &LockOptions) -> Result<(), Problem> {
+    let read = space.on(name, |it| async move { it.locks().held(name).await });
+    if options.wait == Some(Duration::ZERO)
+        || matches!(tokio::time::timeout(MAJORITY_WITHIN, read).await, Ok(Ok(_)))
+    {
+        return Ok(());
+    }
+    let detail = format!("this node reaches no majority, so it has stopped waiting for {name:?}");
+    let problem = Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no_quorum", "No majority", detail);
+    Err(problem.with_outcome(Outcome::NotDone, &Advice::Retry))
 }
 
 fn options(params: &Params, value: Bytes) -> Result<LockOptions, Problem> {
@@ -257,8 +273,11 @@ async fn campaign(
     body: Body,
 ) -> Result<Json<GrantReport>, Problem> {
     let value = value(&context, &headers, body).await?;
-    let elections = coordinator(context.host())?.elections();
-    let elected = elections.campaign(&name, options(&params, value)?).await;
+    let main = coordinator(context.host())?;
+    let (elections, space) = (main.elections(), Space::Main(main.clone()));
+    let options = options(&params, value)?;
+    let claim = elections.campaign(&name, options.clone());
+    let elected = context.unless_cut_off(claim, || check_majority(&space, &name, &options)).await?;
     Ok(Json(detach(elected.map_err(|error| lock_problem(&error))?.into_guard())))
 }
 

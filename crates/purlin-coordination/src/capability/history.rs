@@ -11,6 +11,25 @@ use super::{CoordinationCapability, CoordinationService, MAIN};
 /// voter that lost its disk would refuse the rest of its cluster.
 const MEMBER_WAIT: Duration = Duration::from_secs(5);
 
+/// Gives an existing cluster the time to contact a sole first voter without a log. That node may have no
+/// seeds, and would found `main` again at once.
+pub(super) async fn wait_for_members(host: &Host) {
+    // No member knows a port that the operating system has just chosen.
+    let has_fixed_port = host.settings().address("cluster.bind").is_some_and(|it| it.port() != 0);
+    let wait = host.settings().duration("raft.founding_wait");
+    let Some(cluster) = host.cluster().ok().filter(|_| has_fixed_port && !wait.is_zero()) else {
+        return;
+    };
+    tracing::info!(?wait, "waiting for members of an existing cluster; see raft.founding_wait");
+    let mut views = cluster.watch();
+    let has_met = async {
+        while views.view().alive().count() < 2 {
+            views.changed().await;
+        }
+    };
+    drop(tokio::time::timeout(wait, has_met).await);
+}
+
 /// Founds the history once this node leads `main`, unless a peer supplies one first.
 pub(super) async fn found(host: WeakHost, started: Instant) {
     while let Some(pause) = host.upgrade().and_then(|host| attempt(&host, started)) {

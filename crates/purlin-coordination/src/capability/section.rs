@@ -86,6 +86,15 @@ pub(super) const KEYS: &[KeySpec] = &[
          `purlin autopilot on` and `off` change that; releases before 0.1.3 refuse this key",
     )
     .default("false"),
+    KeySpec::per_node(
+        "raft",
+        "founding_wait",
+        Kind::Duration { min: Duration::ZERO, max: Duration::from_secs(3600) },
+        "how long the only node in raft.voters waits for other members if it starts without a log, \
+         before it founds a new cluster; members contact a missing seed every 2 s; releases before \
+         0.1.3 refuse this key",
+    )
+    .default("3s"),
     KeySpec::inherited(
         "raft",
         "timing",

@@ -40,7 +40,8 @@ const SET_ASIDE_FILE: &str = "second-founding";
 const SEQUENCE_GAP: u64 = 1_000_000;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 const SET_ASIDE: &str = "this node belongs to a second founding of the cluster, and has stopped its Raft \
-                         groups: move its data directory aside to keep that data, and start it again";
+                         groups: move its data directory aside to keep that data, list other members in \
+                         cluster.seeds, and start it again";
 
 /// Encodes the request that raises a machine's tokens above the given number. The second part is the
 /// `fn(u64) -> M::Command` that it uses.
@@ -66,6 +67,16 @@ impl Registrar for Hooks {
                 tracing::debug!(group, %error, "cannot record a new group; retrying");
                 false
             })
+        })
+    }
+
+    fn before_recovery(&self) -> BoxFuture<'static, ()> {
+        // `purlin recover` makes one announcement for all groups.
+        let inner = self.0.upgrade().filter(|it| !it.is_recovering.load(Ordering::Relaxed));
+        Box::pin(async move {
+            if let Some(inner) = inner {
+                Catalogue(inner).announce_recovery().await;
+            }
         })
     }
 
@@ -123,8 +134,9 @@ pub(super) fn check_not_set_aside(data: &DataDir) -> Result<(), BoxError> {
     match data.read(SET_ASIDE_FILE)? {
         None => Ok(()),
         Some(_) => Err(format!(
-            "{} holds a second founding of the cluster: move it aside, and start the node again; to \
-             read its data apart from the cluster, delete the file {SET_ASIDE_FILE} in it",
+            "{} holds a second founding of the cluster: move it aside, list other members in \
+             cluster.seeds, and start the node again; to read its data apart from the cluster, delete \
+             the file {SET_ASIDE_FILE} in it",
             data.path().display()
         )
         .into()),
@@ -208,11 +220,19 @@ impl Catalogue {
         self.write(vec![Write { key, value: Some(record.encode()), if_modified }]).await
     }
 
-    /// Returns once this node has stopped its groups, because an earlier founding of `main` works.
+    /// Stops this node's groups for good, because `earlier` belongs to an earlier founding of `main`.
+    pub(super) async fn set_aside(&self, earlier: &NodeName) {
+        tracing::error!(%earlier, "{SET_ASIDE}");
+        self.0.is_set_aside.store(true, Ordering::Relaxed);
+        self.0.raft.stop().await;
+        DataDir::store_if_open(&self.0.data, SET_ASIDE_FILE, format!("{earlier}\n")).await;
+    }
+
+    /// Waits for a voter of an earlier founding of `main` that works, and whose history this node refuses.
     ///
     /// The earlier founding has replaced its first members, or those could not have founded another.
     /// A restored cluster never stops, and neither does one that meets a single recovered node.
-    pub(super) async fn watch_foundings(&self, main: &Group<Coordination>) {
+    pub(super) async fn watch_foundings(&self, main: &Group<Coordination>) -> NodeName {
         let transport = self.0.rpc.transport();
         loop {
             sleep(CHECK_EVERY).await;
@@ -239,16 +259,7 @@ impl Catalogue {
             let earlier = foreign
                 .find(|it| it.history.is_established() && !status.voters.contains(&it.node.name));
             if let Some(earlier) = earlier.filter(|_| has_first_members && !is_restored) {
-                tracing::error!(earlier = %earlier.node.name, "{SET_ASIDE}");
-                self.0.is_set_aside.store(true, Ordering::Relaxed);
-                self.0.raft.stop().await;
-                DataDir::store_if_open(
-                    &self.0.data,
-                    SET_ASIDE_FILE,
-                    format!("{}\n", earlier.node.name),
-                )
-                .await;
-                return;
+                return earlier.node.name;
             }
         }
     }

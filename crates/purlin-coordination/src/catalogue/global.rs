@@ -18,13 +18,16 @@ pub const GLOBAL: &str = "global";
 pub(crate) const TOLERANCE_METHOD: &str = "purlin-catalogue.global";
 /// See [`GlobalGroup::tolerance`].
 pub(super) const TOLERANCE: Method<(), (bool, Option<usize>)> = Method::new(TOLERANCE_METHOD);
+pub(crate) const NEED_METHOD: &str = "purlin-catalogue.global_need";
+/// See [`GlobalGroup::need`].
+pub(super) const NEED: Method<NodeName, Option<String>> = Method::new(NEED_METHOD);
 /// A gateway first asks the gateways of other cells.
-const TOLERANCE_WITHIN: Duration = Duration::from_secs(5);
+const REPLY_WITHIN: Duration = Duration::from_secs(5);
 
 /// What a gateway knows about the global group.
 pub trait GlobalGroup: Send + Sync {
-    /// Explains why the group would have no caught-up majority without this node.
-    fn need(&self) -> BoxFuture<'_, Option<String>>;
+    /// Explains why the group would have no caught-up majority without `node` of this cell.
+    fn need<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Option<String>>;
 
     /// Returns whether this gateway reaches a majority of the group, and, if it is a voter, how many voters
     /// may fail. A cell that has not joined its federation yet lacks no majority.
@@ -56,16 +59,50 @@ impl Catalogue {
         Some(self.global()?.tolerance().await)
     }
 
+    /// Explains why the global group needs `node`. Other cells may still reach a gateway that has not replied
+    /// to `survey`, so the other gateways of this cell answer for it.
+    #[purlin_macros::compiled_once]
+    pub async fn global_need(&self, node: &NodeName, survey: &Survey) -> Option<String> {
+        let (mut gateways, copy) = (self.gateways(survey), self.copy());
+        let mut records = survey.records.iter().chain(&copy.groups);
+        if survey.replicas.contains_key(node) {
+            gateways = [gateways.take(node)?].into();
+        } else if !records.any(|(group, it)| self.is_of_gateways(group) && it.lists(node)) {
+            return None;
+        }
+        // A gateway of an earlier release cannot answer.
+        if !gateways.is_empty() && gateways.is_subset(&survey.without_method) {
+            return None;
+        }
+        if let Some(own) = self.global().filter(|_| gateways.contains(&self.0.me)) {
+            return own.need(node).await;
+        }
+        let replies =
+            self.0.rpc.call_each(gateways.into_iter().collect(), NEED, node, REPLY_WITHIN).await;
+        let unknown =
+            || Some("no gateway of its cell has said whether other cells need it".to_owned());
+        replies.into_iter().filter_map(|(_, it)| it.ok()).max().unwrap_or_else(unknown)
+    }
+
+    fn is_of_gateways(&self, group: &str) -> bool {
+        self.owner(group) == Some(GroupMembers::Operator)
+    }
+
+    /// Lists the gateways that have replied to `survey`.
+    fn gateways(&self, survey: &Survey) -> Names {
+        let gateways = survey
+            .replicas
+            .iter()
+            .filter(|(_, groups)| groups.keys().any(|it| self.is_of_gateways(it)));
+        gateways.map(|(name, _)| name.clone()).collect()
+    }
+
     /// Returns how many of this cell's voters in the global group may fail, as `Majority::tolerates` does.
     /// `None` if all may, or if the cluster is no cell.
     #[purlin_macros::compiled_once]
     pub async fn global_tolerance(&self, survey: &Survey) -> Option<Option<usize>> {
-        let is_of_gateways = |group: &String| self.owner(group) == Some(GroupMembers::Operator);
-        let gateways =
-            survey.replicas.iter().filter(|(_, groups)| groups.keys().any(is_of_gateways));
-        let others =
-            gateways.map(|(name, _)| name).filter(|it| **it != self.0.me).cloned().collect();
-        let others = self.0.rpc.call_each(others, TOLERANCE, &(), TOLERANCE_WITHIN);
+        let others = self.gateways(survey).into_iter().filter(|it| *it != self.0.me).collect();
+        let others = self.0.rpc.call_each(others, TOLERANCE, &(), REPLY_WITHIN);
         let (own, others) = tokio::join!(self.own_global_tolerance(), others);
         let replies = Vec::from_iter(others.into_iter().filter_map(|(_, it)| it.ok()).chain(own));
         if !replies.is_empty() && replies.iter().all(|(has_majority, _)| !has_majority) {

@@ -9,14 +9,14 @@ use purlin_host::{DataDir, GroupMembers};
 use super::{Catalogue, MAIN, Write};
 use crate::client::KvError;
 
-/// The milliseconds after which a voter is dead, then the users' groups. Or else [`OFF`].
+/// The milliseconds after which a voter is dead, then the users' groups. [`OFF`] may precede both.
 pub(crate) const AUTOPILOT_KEY: &str = "raft/catalogue/autopilot";
 /// Followed by a group's name: the size, then the voters before and after the last step.
 const WANTED_PREFIX: &str = "raft/catalogue/wanted/";
 /// Exists on a node that has founded `main` with `raft.autopilot`. It applies while the key is absent.
 pub(super) const FOUNDER_FILE: &str = "autopilot";
 const FORMAT: &str = "1";
-/// An operator's choice, which a founder must not replace.
+/// An operator's choice, which a founder must not replace. The last settings follow it.
 const OFF: &str = "1 off";
 
 /// The settings of an autopilot that is on.
@@ -99,13 +99,25 @@ impl Catalogue {
         value
     }
 
+    /// As [`Catalogue::autopilot`]. If the autopilot is off, returns the settings that it last had.
+    #[must_use]
+    pub fn last_autopilot(&self) -> Option<Autopilot> {
+        self.autopilot().or_else(|| {
+            Autopilot::decode(&self.copy().value(AUTOPILOT_KEY)?.replacen(OFF, FORMAT, 1))
+        })
+    }
+
     /// Switches the autopilot on or off.
     ///
     /// # Errors
     /// The group `main` did not answer. It is safe to repeat.
     #[purlin_macros::compiled_once]
     pub async fn set_autopilot(&self, autopilot: Option<&Autopilot>) -> Result<(), KvError> {
-        let value = Some(autopilot.map_or_else(|| OFF.to_owned(), Autopilot::encode));
+        let off = || {
+            self.last_autopilot()
+                .map_or_else(|| OFF.to_owned(), |it| it.encode().replacen(FORMAT, OFF, 1))
+        };
+        let value = Some(autopilot.map_or_else(off, Autopilot::encode));
         self.write_and_refresh(vec![Write {
             key: AUTOPILOT_KEY.to_owned(),
             value,

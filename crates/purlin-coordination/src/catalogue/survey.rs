@@ -105,6 +105,16 @@ impl Catalogue {
                 tolerance.ok_or_else(|| Rejection::new("this node is no gateway"))
             }
         })?;
+        let asked = upgrade.clone();
+        self.0.rpc.serve(global::NEED, move |_, node| {
+            let gateway = asked().ok().and_then(|it| it.global());
+            async move {
+                Ok(gateway
+                    .ok_or_else(|| Rejection::new("this node is no gateway"))?
+                    .need(&node)
+                    .await)
+            }
+        })?;
         self.0.rpc.serve(SURVEY, move |_, groups| {
             std::future::ready(surveyed().map(|it| it.report(groups)))
         })?;
@@ -125,7 +135,10 @@ impl Catalogue {
             groups.sort();
             groups.dedup();
         }
-        (copy.exists, raft.stored_replicas(&groups), records)
+        let mut replicas = raft.stored_replicas(&groups);
+        // A voter without disk space stops as soon as its reserved space is used.
+        replicas.iter_mut().for_each(|(group, it)| it.votes &= !raft.lacks_space(group));
+        (copy.exists, replicas, records)
     }
 
     /// Asks every reachable member for all its logs.

@@ -90,6 +90,7 @@ impl World {
             programs: Vec::new(),
             pace: Pace::Steady,
             process: None,
+            has_booted: false,
             channel_cuts: Vec::new(),
         });
     }
@@ -179,6 +180,7 @@ impl World {
         let others: Vec<SocketAddr> =
             self.hosts.iter().filter(|host| host.name != name).map(|host| host.addr).collect();
         let rng = self.rng.fork();
+        let is_new = !std::mem::replace(&mut self.host_mut(name).has_booted, true);
         let host = self.host(name);
         let process = host.process.as_ref().expect("the process was just created");
         let mut builder = Node::builder()
@@ -188,6 +190,10 @@ impl World {
             .join(others)
             .data_dir("/data")
             .environment(process.environment(rng));
+        if is_new {
+            // No member can know this host yet.
+            builder = builder.set("raft.founding_wait", "0s");
+        }
         if self.forces_overlay {
             builder = builder
                 .set("cluster.mesh_members_max", "0")

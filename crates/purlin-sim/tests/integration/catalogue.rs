@@ -441,3 +441,75 @@ fn embedded_stores_keep_their_data_after_their_records_are_deleted() {
     let record = purlin_store::disk::read(&*world.disk("a").mount(), &dir.join("work_store"));
     assert!(record.unwrap().is_some(), "the job store has opened");
 }
+
+#[test]
+fn a_transaction_that_spans_the_recovery_of_one_group_writes_into_no_other_table() {
+    let create = |name: &'static str| {
+        async move |node: Node| node.tables().create(&Definition::new(name, ["id"])).await.unwrap()
+    };
+    let mut world = with_spares(&["d"]);
+    let kept = world.on("d", create("kept")).unwrap();
+    world.run_for(secs(3)).unwrap().crash("c").run_for(secs(5)).unwrap();
+    let lost = world.on("d", create("lost")).unwrap();
+    let (resume, resumed) = tokio::sync::watch::channel(false);
+    let (report, mut is_done) = tokio::sync::oneshot::channel();
+    world.spawn("d", async move |node| {
+        let (lost, resumed) = (&lost, &resumed);
+        let done = node.tables().transact_within(secs(300), move |tx| async move {
+            let put = tx.put(lost, &Json::parse(r#"{"id":1}"#).unwrap());
+            resumed.clone().wait_for(|it| *it).await.map(drop).unwrap();
+            put
+        });
+        report.send(done.await.is_ok()).unwrap();
+    });
+    world.crash("a").crash("b").restart("c").unwrap();
+    for prefix in ["main", "purlin.tables"] {
+        let recover = async move |node: Node| {
+            let raft = node.raft().unwrap();
+            let group = raft.names().into_iter().find(|it| it.starts_with(prefix)).unwrap();
+            raft.recover(&group, true).await.unwrap();
+        };
+        world.run_for(secs(10)).unwrap().on("c", recover).unwrap();
+    }
+    let other = world.run_for(secs(5)).unwrap().on("c", create("other")).unwrap();
+    // Another request is the first to notice the loss.
+    world.on("d", async move |_| drop(kept.info().await)).unwrap();
+    resume.send_replace(true);
+    world.run_for(secs(15)).unwrap();
+    assert_eq!(is_done.try_recv(), Ok(false));
+    assert_eq!(world.on("c", async move |_| other.info().await.unwrap().rows).unwrap(), 0);
+}
+
+#[test]
+fn a_voter_whose_log_was_cut_short_elects_no_leader_that_lacks_its_entries() {
+    let mut world = cluster(|node| node);
+    let get =
+        async |node: Node| node.kv().unwrap().get("k").await.ok().map(|it| it.entry.is_some());
+    let put = async |node: Node| node.kv().unwrap().put("k", "needle").await.unwrap();
+    world.crash("c").run_for(secs(5)).unwrap().on("a", put).unwrap();
+    let (disk, dir) =
+        (world.crash("a").crash("b").disk("b").mount(), std::path::Path::new("/data/raft/log"));
+    let path = dir.join(disk.list(dir).unwrap().iter().rfind(|it| it.ends_with(".seg")).unwrap());
+    let bytes = purlin_store::disk::read(&*disk, &path).unwrap().unwrap();
+    let at = bytes.windows(6).position(|it| it == b"needle").unwrap();
+    disk.open(&path, false).unwrap().set_len(at as u64).unwrap();
+    world.restart("b").unwrap().restart("c").unwrap().run_for(secs(15)).unwrap();
+    assert_eq!(world.on("c", get).unwrap(), None);
+    world.restart("a").unwrap().run_for(secs(15)).unwrap().crash("a").run_for(secs(5)).unwrap();
+    assert_eq!(world.on("b", get).unwrap(), Some(true), "b votes again");
+}
+
+#[test]
+fn the_autopilot_keeps_its_settings_while_it_is_off() {
+    let switch = async |node: Node| {
+        let (catalogue, on) = (
+            catalogue(&node),
+            Autopilot { dead_after: secs(7), groups: ["own".to_owned()].into() },
+        );
+        for settings in [Some(&on), None, None] {
+            catalogue.set_autopilot(settings).await.unwrap();
+        }
+        (catalogue.autopilot(), catalogue.last_autopilot() == Some(on))
+    };
+    assert_eq!(cluster(|node| node).on("a", switch).unwrap(), (None, true));
+}

@@ -145,6 +145,34 @@ fn a_subscriber_on_any_node_gets_a_gap_for_a_topic_that_an_export_has_dropped() 
 }
 
 #[test]
+fn a_subscriber_gets_a_gap_when_its_own_cell_changes_its_active_gateway() {
+    let mut world = federation(&["a1", "a2", "a3", "a4"]);
+    export(&mut world, &["a1", "b1"], &Export::topics("x"));
+    let subscription = world.at("a4", |node| node.pubsub().subscribe("x").unwrap()).unwrap();
+    wait(&mut world, secs(5));
+    assert_eq!(subscription.lagged(), 0);
+    let groups = world.at("a1", |node| node.raft().unwrap().statuses()).unwrap();
+    let active = groups.into_iter().find(|it| it.name.contains("cell")).unwrap().leader.unwrap();
+    publish(world.crash(active.as_str()), "b1", "x", "lost".into());
+    wait(&mut world, secs(20));
+    assert!(subscription.lagged() > 0);
+}
+
+#[test]
+fn the_global_vote_of_a_gateway_counts_although_its_own_cell_cannot_reach_it() {
+    let mut world = federation(&["a1", "a2", "a3", "a4"]);
+    let is_needed = async |node: Node| {
+        let catalogue = catalogue(&node);
+        catalogue.global_need(&"a1".parse().unwrap(), &catalogue.survey().await).await.is_some()
+    };
+    world.run_for(secs(5)).unwrap().crash("a1").run_for(secs(20)).unwrap();
+    assert_eq!(["a2", "a4"].map(|host| world.on(host, is_needed).unwrap()), [false; 2]);
+    world.restart("a1").unwrap().run_for(secs(10)).unwrap();
+    world.partition(["a1"], ["a2", "a3", "a4"]).crash("c1").run_for(secs(20)).unwrap();
+    assert_eq!(["a2", "a4"].map(|host| world.on(host, is_needed).unwrap()), [true; 2]);
+}
+
+#[test]
 fn an_export_sends_no_more_than_its_budget() {
     let mut world = federation(&["a1"]);
     export(&mut world, &["a1", "b1"], &Export::topics("x").budget(10_000).compressed(false));

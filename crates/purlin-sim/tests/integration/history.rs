@@ -10,6 +10,8 @@ use purlin_sim::{
     secs,
 };
 
+use crate::catalogue::catalogue;
+
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 
 fn cluster(voters: usize) -> Result<World, Failure> {
@@ -179,11 +181,33 @@ fn a_wiped_first_voter_waits_for_slow_seeds_before_it_founds_the_group() -> Resu
 }
 
 #[test]
-fn a_second_founding_inside_the_cluster_is_set_aside() -> Result<(), Failure> {
+fn a_second_founding_inside_the_cluster_stops_and_is_not_ready() -> Result<(), Failure> {
     let mut world = wipe_the_first_voter(|it| _ = it.crash("n2").crash("n3"))?;
     put(&mut world, "of the second founding")?;
     settle(world.restart("n2")?.restart("n3")?)?;
     assert_eq!(get(world.run_for(secs(6))?, "n1")?, Some(b"kept".to_vec()));
-    assert_eq!(world.at("n1", |node| node.raft().unwrap().foreign_groups()).unwrap(), ["main"]);
+    let reason = world.on("n1", async |node| catalogue(&node).unready_reason().await)?;
+    assert!(reason.is_some_and(|it| it.contains("second founding")));
+    Ok(())
+}
+
+#[test]
+fn a_wiped_first_voter_without_seeds_regains_its_vote() -> Result<(), Failure> {
+    for away in [0, 1, 60] {
+        let mut world = World::new(away);
+        world.start_with("n1", |node| node.raft_voters(["n1"]).set("cluster.seeds", ""))?;
+        for name in ["n2", "n3"] {
+            world.start_with(name, |node| node.raft_voters(["n1"]))?;
+        }
+        settle(&mut world)?;
+        put(&mut world, "kept")?;
+        world.on("n1", async |node| {
+            let voters = NAMES.map(|name| name.parse().unwrap()).into();
+            node.raft().unwrap().set_members("main", &voters, &[].into(), secs(20)).await.unwrap();
+        })?;
+        world.run_for(secs(3))?.lose_disk("n1").run_for(secs(away))?.restart("n1")?;
+        world.run_for(secs(10))?.crash("n2").run_for(secs(5))?;
+        assert_eq!(get(&mut world, "n1")?, Some(b"kept".to_vec()), "after {away} s");
+    }
     Ok(())
 }

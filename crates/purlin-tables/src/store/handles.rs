@@ -43,6 +43,11 @@ impl Handles {
         Arc::clone(is_lost)
     }
 
+    /// Returns the number of the last recovery that was checked.
+    pub(crate) fn checked(&self) -> u64 {
+        self.checked.load(Ordering::Relaxed)
+    }
+
     /// Returns the number of the last recovery, unless it was checked.
     pub(crate) fn unchecked(&self) -> Option<u64> {
         Some(self.announced.load(Ordering::Relaxed))

@@ -180,6 +180,10 @@ impl Retries {
         attempt: &Attempt,
         commits: bool,
     ) -> Result<Reply, TableError> {
+        // The attempt may have used the id of a lost table, which another table can have by now.
+        if group.handles.checked() != attempt.recovery {
+            return Ok(Reply::Conflict(Conflict { ticket: self.ticket, ..Conflict::default() }));
+        }
         let revision =
             |row: &Option<Bytes>| row.as_ref().map_or(0, |row| Header::split(row).0.revision);
         let rows = attempt.reads.iter().map(|(key, (row, _))| (&key[..], revision(row))).collect();
