@@ -19,6 +19,8 @@ use purlin_store::{
     disk::{self, Gate, Pace},
 };
 
+use crate::Alarm;
+
 const LOCK: &str = "lock";
 const INCARNATION: &str = "incarnation";
 const HIGH_WATER: &str = "high_water";
@@ -191,6 +193,21 @@ impl DataDir {
             data.lock.lock().take();
         })
         .await;
+    }
+
+    /// Returns an error if another program has deleted a file that this node uses.
+    pub(crate) async fn deletion_alarm(&self) -> Option<Alarm> {
+        let gate = self.gate.clone();
+        let path = match self.is_real() {
+            true => tokio::task::spawn_blocking(move || gate.deleted_file()).await.ok()??,
+            false => gate.deleted_file()?,
+        };
+        let text = format!(
+            "{} was deleted while this node runs, so a restart loses its data: take a backup now, and \
+             then treat the disk as lost",
+            path.display()
+        );
+        Some(Alarm::error("disk", text))
     }
 
     /// Whether the node has stopped, so that the disk refuses all writes.

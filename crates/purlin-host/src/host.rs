@@ -147,7 +147,11 @@ impl Host {
                 vec![Alarm::warning("unresponsive", text)]
             })
         });
-        join_all(each.collect::<Vec<_>>()).await.concat()
+        let deleted =
+            timeout(ALARMS_WITHIN, async { self.data_dir().ok()?.deletion_alarm().await });
+        let (alarms, deleted) =
+            futures_util::future::join(join_all(each.collect::<Vec<_>>()), deleted).await;
+        alarms.into_iter().flatten().chain(deleted.ok().flatten()).collect()
     }
 
     /// Returns the objections of this node's services to a drain. Call it before a drain that your

@@ -3,10 +3,16 @@
 //! A node writes logs, snapshots and marker files from threads and tasks that can run briefly after
 //! a stop request. The caller that stopped the node may want to remove or copy its directory right
 //! away. All writes therefore pass through one gate, and closing it prevents any further change.
+//! Because it sees each removal, the gate also finds the files that another program has deleted.
 
-use std::{io, path::Path, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
-use parking_lot::{RwLock, RwLockReadGuard};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 use super::{Disk, DiskFile, DiskLock, LockError, Pace, Step};
 
@@ -16,6 +22,8 @@ pub struct Gate {
     disk: Arc<dyn Disk>,
     /// Each modifying operation holds the read lock while it runs.
     is_closed: Arc<RwLock<bool>>,
+    /// The files with data that were opened or named through this gate, and not removed through it.
+    expected: Arc<Mutex<BTreeSet<PathBuf>>>,
 }
 
 /// The error inside the [`io::Error`] that a closed [`Gate`] returns for a modifying operation.
@@ -35,7 +43,7 @@ impl Gate {
     /// An open gate in front of `disk`.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>) -> Self {
-        Self { disk, is_closed: Arc::default() }
+        Self { disk, is_closed: Arc::default(), expected: Arc::default() }
     }
 
     /// Closes the gate, so that all later changes fail. Blocks the calling thread until the changes
@@ -50,16 +58,45 @@ impl Gate {
         *self.is_closed.read()
     }
 
+    /// Returns a segment, snapshot or file of rows that another program has deleted. Writes to such a file
+    /// still succeed while it is open.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn deleted_file(&self) -> Option<PathBuf> {
+        let expected = self.expected.lock().clone();
+        expected.into_iter().find(|path| {
+            let expected = self.expected.lock();
+            expected.contains(path)
+                && self.disk.open(path, false).is_err_and(|it| it.kind() == io::ErrorKind::NotFound)
+        })
+    }
+
+    /// Runs `change`, which takes the name `path` away. It may be slow, so another thread can open `path` meanwhile.
+    fn forget(&self, path: &Path, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let _change = self.open_for_change()?;
+        self.expected.lock().remove(path);
+        change().inspect(|()| _ = self.expected.lock().remove(path))
+    }
+
     fn open_for_change(&self) -> io::Result<RwLockReadGuard<'_, bool>> {
         let is_closed = self.is_closed.read();
         if *is_closed { Err(io::Error::other(Closed)) } else { Ok(is_closed) }
     }
 }
 
+fn holds_data(path: &Path) -> bool {
+    let kind = path.extension().or_else(|| path.file_name()).and_then(|it| it.to_str());
+    matches!(kind, Some("seg" | "snapshot" | "rows"))
+}
+
 impl Disk for Gate {
     fn open(&self, path: &Path, create: bool) -> io::Result<Box<dyn DiskFile>> {
         let _change = if create { Some(self.open_for_change()?) } else { None };
+        let expected = holds_data(path).then(|| self.expected.lock());
         let file = self.disk.open(path, create)?;
+        if let Some(mut expected) = expected {
+            expected.insert(path.to_owned());
+        }
         Ok(Box::new(GatedFile { file, gate: self.clone() }))
     }
 
@@ -73,13 +110,13 @@ impl Disk for Gate {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        let _change = self.open_for_change()?;
-        self.disk.remove(path)
+        self.forget(path, || self.disk.remove(path))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let _change = self.open_for_change()?;
-        self.disk.rename(from, to)
+        self.forget(from, || self.disk.rename(from, to))?;
+        self.expected.lock().extend(holds_data(to).then(|| to.to_owned()));
+        Ok(())
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
@@ -146,6 +183,18 @@ impl DiskFile for GatedFile {
 mod tests {
     use super::*;
     use crate::disk::{FaultyDisk, read, replace};
+
+    #[test]
+    fn only_a_removal_past_the_gate_counts_as_a_deletion() {
+        let disk = FaultyDisk::new(1).mount();
+        let (gate, paths) =
+            (Gate::new(Arc::clone(&disk)), ["/1.seg", "/2.seg", "/3.seg"].map(Path::new));
+        paths.into_iter().for_each(|path| replace(&gate, path, b"7").unwrap());
+        gate.remove(paths[0]).and_then(|()| gate.rename(paths[1], paths[2])).unwrap();
+        assert_eq!(gate.deleted_file(), None);
+        disk.remove(paths[2]).unwrap();
+        assert_eq!(gate.deleted_file().as_deref(), Some(paths[2]));
+    }
 
     #[test]
     fn a_closed_gate_makes_the_disk_read_only() {
