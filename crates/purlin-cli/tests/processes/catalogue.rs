@@ -470,3 +470,13 @@ fn a_full_job_store_is_an_error() {
     wait_for(&cluster, 1, "jobs enqueue idle", 1, "the job store is full");
     wait_for(&cluster, 1, "status", 1, "the job store is full");
 }
+
+#[test]
+fn a_change_of_the_voters_of_main_ends_when_the_other_groups_have_followed() {
+    let cluster = filled(3);
+    assert_eq!(run(&cluster, 1, "raft members main --voters n1").0, Some(0));
+    wait_for(&cluster, 1, "status", 0, "purlin.events.default: leader n1, voters n1,");
+    assert_eq!(run(&cluster, 1, "raft members main --spread 3").0, Some(0));
+    wipe(&cluster, 1);
+    assert_has_all_data(&cluster, 2);
+}

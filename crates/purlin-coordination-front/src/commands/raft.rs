@@ -3,7 +3,7 @@
 pub(super) mod args;
 mod log;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use purlin_api::raft::{
     self as api, RaftEndRequest, RaftGroupReport, RaftGroupsReport, RaftLeaveRequest,
@@ -14,6 +14,8 @@ use purlin_command::{Client, CommandResult, Failure, Output, Tone, listing::Row,
 
 use self::args::RaftCommand;
 
+/// Longer than a node waits for a change of members.
+const MEMBERS_WITHIN: Duration = Duration::from_secs(80);
 const GROUPS: [&str; 8] =
     ["GROUP", "ROLE", "TERM", "LEADER", "COMMITTED", "APPLIED", "LAG", "CHANGES"];
 const MEMBERS: [&str; 6] = ["NODE", "VOTER", "ZONE", "MATCHED", "LAG", "LAST REPLY"];
@@ -45,7 +47,8 @@ pub(crate) async fn raft(
                 spread: *spread,
                 dry_run: *dry_run,
             };
-            let report = client.call(api::ChangeMembers::new(), &request).await?;
+            let report =
+                client.call_within(api::ChangeMembers::new(), &request, MEMBERS_WITHIN).await?;
             match &report.members {
                 Some(members) if !output.is_json() => changed(members, output),
                 _ => output.json(&report),

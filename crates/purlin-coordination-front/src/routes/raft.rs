@@ -19,7 +19,7 @@ use purlin_consensus::{
     ManageError, Raft,
     placement::{self, Members},
 };
-use purlin_coordination::CoordinationCapability;
+use purlin_coordination::{CoordinationCapability, catalogue::MAIN};
 use purlin_core::{Advice, NodeName, Outcome};
 use purlin_handler::{
     Context, JsonObject, Module, Params, Problem,
@@ -92,7 +92,23 @@ async fn members(
     let done = !request.dry_run;
     if done {
         let Members { voters, learners } = &members;
+        let deadline = tokio::time::Instant::now() + MEMBERS_WITHIN;
         raft.set_members(&group, voters, learners, MEMBERS_WITHIN).await.map_err(manage_problem)?;
+        let catalogue = context.host().service::<CoordinationCapability>().catalogue();
+        if let Some(catalogue) = catalogue.filter(|_| group == MAIN)
+            && let Some(moving) = catalogue.wait_for_followers(voters, deadline).await
+        {
+            let detail = format!(
+                "main has its new voters, but group {moving} is still moving: repeat to wait for it"
+            );
+            let problem = Problem::new(
+                StatusCode::GATEWAY_TIMEOUT,
+                "unknown",
+                "The outcome is unknown",
+                detail,
+            );
+            return Err(problem.with_outcome(Outcome::Unknown, &Advice::Retry));
+        }
     }
     let names = members.voters.union(&members.learners);
     let zones = placement::zones(&context.host().cluster().view(), names);
