@@ -153,11 +153,11 @@ fn read(
     let Some(bytes) = bytes else { return Ok(None) };
     match parse(&bytes) {
         Some((used, founders)) if used == store.as_str() => Ok(Some(founders)),
-        Some((used, _)) => Err(format!(
+        Some((used @ ("embedded" | "replicated" | "postgres"), _)) => Err(format!(
             "is {store}, but this node's {item}s are in the {used} store: set {key} = \
              \"{used}\", or delete {path} to continue without those {item}s"
         )),
-        None => Err(format!(
+        _ => Err(format!(
             "cannot be compared with {path}, which is damaged or from a newer release: delete \
              the file if this node's {item}s are in the {store} store"
         )),

@@ -66,7 +66,7 @@ use management::{MANAGE, TransferOnDrain, into_result};
 pub use recovery::Recovery;
 use reopen::{ReopenMode, ReopenTask};
 #[doc(hidden)]
-pub use replicas::{Digest, LAG_MAX, Registrar, Replica, VoteState};
+pub use replicas::{Digest, LAG_MAX, RecoveryPart, Registrar, Replica, VoteState};
 
 pub use crate::message_sink::MessageSink;
 

@@ -117,7 +117,11 @@ impl GlobalGroup for Gateway {
     fn need<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Option<String>> {
         Box::pin(async {
             let (voter, global, stopping) = self.survey(node).await?;
-            global.needs(&voter, &stopping)
+            // A voter that this gateway cannot reach may be what gives the other cells their majority.
+            let is_unknown = node != self.group.node() && global.tolerates(&stopping).is_none();
+            let unknown =
+                || format!("the other voters of group {GLOBAL} have no majority without {voter}");
+            global.needs(&voter, &stopping).or_else(|| is_unknown.then(unknown))
         })
     }
 

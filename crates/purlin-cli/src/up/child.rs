@@ -98,7 +98,7 @@ impl NodeProcess {
             command.env_remove(variable);
         }
         if files.is_new {
-            command.env("PURLIN_RAFT__FOUNDING_WAIT", "0s");
+            command.args(["--set", "raft.founding_wait=0s"]);
         }
         let mut child = command.spawn().map_err(|error| failed("the process", error))?;
         let pid = child.id().expect("a child just spawned has not been waited for");

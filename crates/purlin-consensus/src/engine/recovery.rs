@@ -210,8 +210,8 @@ impl Engine {
     }
 
     /// Makes this member the only member and keeps its log. `mark` is a random ID for the recovery.
-    /// `recorded` counts the recoveries that other logs have been through. Unless the log is blank,
-    /// `requests` are applied before any later command.
+    /// `recorded` counts the recoveries that other logs have been through. The
+    /// `requests` are applied before any later command or read.
     pub(crate) async fn recover(
         &self,
         mark: u64,
@@ -229,14 +229,9 @@ impl Engine {
             false => ProposeError::NoSpace,
         })?;
         drop(log);
-        let is_blank = self.is_blank();
         inner.recovery_state.lock().epoch = epoch;
         // The lost leader may have reported that this log is no member.
         inner.is_removed.store(false, Ordering::Relaxed);
-        if is_blank {
-            let begun = self.begin(&BTreeMap::from([(inner.me.clone(), inner.id)])).await;
-            return begun.map_err(|_stopped| ProposeError::Lost);
-        }
         let (term, last) = {
             let metrics = inner.raft.metrics();
             let term = metrics.borrow_watched().vote.leader_id.term;
@@ -252,7 +247,10 @@ impl Engine {
         // term differs from the entry's, so the group's clock does not move.
         let requests =
             requests.iter().map(|it| Payload::Normal(Proposal(Stamp::default().entry(it))));
-        let payloads = requests.chain([Payload::Membership(members)]).zip(next..);
+        // An applied index of 0 stands for no command.
+        let first = last.is_none().then_some(Payload::Blank);
+        let payloads =
+            first.into_iter().chain(requests).chain([Payload::Membership(members)]).zip(next..);
         let entries =
             payloads.map(|(payload, index)| Entry { log_id: log_id(term, index), payload });
         let vote = Vote { leader_id: LeaderId { term, voted_for: mark }, committed: true };

@@ -148,16 +148,27 @@ impl Raft {
     /// If the future is dropped, the outcome is unknown. Call again.
     #[purlin_macros::compiled_once]
     pub async fn recover(&self, name: &str, yes_lose: bool) -> Result<Recovery, ManageError> {
+        self.recover_without(name, yes_lose, &BTreeSet::new()).await
+    }
+
+    /// As [`Raft::recover`]. `RecoveryPart::Continue` explains `damaged`.
+    #[purlin_macros::compiled_once]
+    pub(super) async fn recover_without(
+        &self,
+        name: &str,
+        yes_lose: bool,
+        damaged: &BTreeSet<NodeName>,
+    ) -> Result<Recovery, ManageError> {
         let engine = self.engine(name)?;
         if engine.is_excluded() {
             return self.discard_excluded_log(name, &engine, yes_lose).await;
         }
         let refused = |why: String| Err(ManageError::Refused(why));
         let group_state = self.group_state(name)?;
-        if group_state.has_quorum(Instant::now() + PROBE_TIMEOUT).await {
+        if damaged.is_empty() && group_state.has_quorum(Instant::now() + PROBE_TIMEOUT).await {
             return refused(format!("group {name} has a leader and a majority: nothing is lost"));
         }
-        let mut recovery = self.plan_recovery(name, &engine).await?;
+        let mut recovery = self.plan_recovery(name, &engine, damaged).await?;
         if !yes_lose {
             return Ok(recovery);
         }
@@ -166,7 +177,7 @@ impl Raft {
         }
         group_state.forget_session();
         let mark = self.0.rng.lock().next_u64();
-        let (machine, was_blank) = (engine.applied().status().0, engine.is_blank());
+        let machine = engine.applied().status().0;
         let requests = self.0.registrar.get().map(|it| it.after_recovery(name, machine));
         let requests = requests.unwrap_or_default();
         let recorded = self.0.registrar.get().map_or(0, |it| it.recoveries(name));
@@ -180,10 +191,6 @@ impl Raft {
         };
         if tokio::time::timeout(LEAD_TIMEOUT, leads).await.is_err() {
             return Err(ManageError::Unknown(name.to_owned()));
-        }
-        for request in requests.iter().filter(|_| was_blank) {
-            let applied = group_state.submit(request, Instant::now() + LEAD_TIMEOUT, true).await;
-            applied.map_err(|_error| ManageError::Unknown(name.to_owned()))?;
         }
         tracing::warn!(group = name, findings = ?recovery.findings(), "the group was recovered manually");
         recovery.is_done = true;
@@ -207,10 +214,19 @@ impl Raft {
         }
     }
 
-    async fn plan_recovery(&self, name: &str, engine: &Engine) -> Result<Recovery, ManageError> {
+    async fn plan_recovery(
+        &self,
+        name: &str,
+        engine: &Engine,
+        damaged: &BTreeSet<NodeName>,
+    ) -> Result<Recovery, ManageError> {
         let configured = &self.group_state(name)?.voters;
         let mut voters = engine.status().voters;
-        let reported = self.identify_all(engine, &(&voters | configured), PROBE_TIMEOUT).await;
+        let mut reported = self.identify_all(engine, &(&voters | configured), PROBE_TIMEOUT).await;
+        let has_others = reported
+            .iter()
+            .any(|(node, it)| *node != self.0.me && it.is_some_and(|it| it.last.is_some()));
+        reported.retain(|node, _| !damaged.contains(node));
         // A reply may have revealed that an earlier recovery excluded this log.
         let status = engine.status();
         if status.role == Role::Stopped {
@@ -220,6 +236,15 @@ impl Raft {
         let votes = |log| engine.votes(log);
         if let Some(why) = refusal_reason(name, &local, &reported, voters.len(), votes) {
             return Err(ManageError::Refused(why));
+        }
+        // A recovery excludes the other copies, so this one must have no unknown damage.
+        if has_others
+            && !damaged.contains(&self.0.me)
+            && let Err(error) = engine.scrub_rows().await
+        {
+            return Err(ManageError::Refused(format!(
+                "this copy of group {name} cannot be read ({error}): `purlin recover` chooses another"
+            )));
         }
         if voters.is_empty() {
             // An empty log lists no voters, so use the configured ones.

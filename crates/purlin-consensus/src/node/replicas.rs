@@ -76,6 +76,17 @@ pub struct Replica {
     pub voters: Vec<Vec<(NodeName, u64, bool)>>,
     /// The members that do not vote.
     pub learners: BTreeSet<NodeName>,
+    /// Whether its file of rows is known to be damaged.
+    pub is_damaged: bool,
+}
+
+/// What one node does in the recovery of a group. Nodes send it to each other.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RecoveryPart {
+    /// Continues from its log. These nodes have damaged copies: the others count as lost, and its own is accepted.
+    Continue(BTreeSet<NodeName>),
+    /// Discards its excluded log, because this other node has recovered the group.
+    Discard(NodeName),
 }
 
 /// What a group's leader says about this node.
@@ -106,6 +117,7 @@ fn replica_of(engine: &Engine) -> Replica {
         members_index: members.index,
         voters: members.voters,
         learners: status.learners,
+        is_damaged: engine.damage().is_some(),
     }
 }
 
@@ -256,24 +268,23 @@ impl Raft {
         recovery::mark_excluded(&log.group(id)).await
     }
 
-    /// Recovers each of `groups` from this node's log. If a group comes with another node, that node
-    /// has recovered it, and this node discards its excluded log.
+    /// Carries out this node's part in the recovery of each of `groups`.
     #[purlin_macros::compiled_once]
     pub async fn recover_all(
         &self,
-        groups: &[(String, Option<NodeName>)],
+        groups: &[(String, RecoveryPart)],
     ) -> Vec<Result<(), ManageError>> {
         let mut steps = Vec::new();
-        for (name, recovered_on) in groups {
+        for (name, part) in groups {
             steps.push(async move {
-                match recovered_on {
-                    Some(node) => self.discard_if_excluded(name, node).await,
-                    None => {
+                match part {
+                    RecoveryPart::Discard(node) => self.discard_if_excluded(name, node).await,
+                    RecoveryPart::Continue(damaged) => {
                         if self.is_unusable(group_id(name)) {
                             let discarded = self.reopen(group_id(name), ReopenMode::Discard).await;
                             discarded.map_err(|error| ManageError::Refused(error.to_string()))?;
                         }
-                        self.recover(name, true).await.map(drop)
+                        self.recover_without(name, true, damaged).await.map(drop)
                     }
                 }
             });

@@ -353,7 +353,8 @@ async fn a_sole_voter_without_its_file_starts_empty_only_through_a_recovery() {
     world.start(0).await;
     let raft = &world.at(0).node.raft;
     assert_eq!(raft.unusable_groups().len(), 1);
-    raft.recover_all(&[("notes".to_owned(), None)]).await.remove(0).unwrap();
+    let part = purlin_consensus::node::RecoveryPart::Continue([].into());
+    raft.recover_all(&[("notes".to_owned(), part)]).await.remove(0).unwrap();
     assert_eq!((world.at(0).append("needle", 1).await, raft.unusable_groups().len()), (1, 0));
 }
 

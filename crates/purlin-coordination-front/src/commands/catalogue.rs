@@ -209,7 +209,7 @@ pub(super) async fn recover(
         (0, _) if output.is_json() => Ok(()),
         (0, _) if all == 0 => output.line("no group has lost its majority"),
         (0, _) => output.line(&format!(
-            "recovered {}: replace the nodes that are missing, and wait until `purlin status` tolerates a failure",
+            "recovered {}: replace any missing nodes, and wait until `purlin status` tolerates a failure",
             count(all, "group")
         )),
         (_, false) if recovery.groups.iter().all(|it| it.action == "none") => {

@@ -324,9 +324,19 @@ fn describe<'a>(step: &'a Step, survey: &Survey) -> (&'static str, Option<&'a No
     let discarding = Vec::from_iter(step.discarding.iter().map(NodeName::as_str)).join(", ");
     match &step.remedy {
         Remedy::Copy(node, last) => {
+            let gone = if gone.is_empty() { "lost files" } else { &gone };
             let mut text = format!(
                 "continues from entry {last} on {node}; later writes that only {gone} had are lost"
             );
+            for other in &step.damaged {
+                let last = survey.replicas[other][&step.group].last.map_or(0, |(_, index)| index);
+                text += &match other == node {
+                    true => "; this copy is damaged, and no voter has an intact one".to_owned(),
+                    false => format!(
+                        "; the damaged copy on {other} ends at entry {last}, and is discarded"
+                    ),
+                };
+            }
             if step.group == MAIN {
                 text += ", and each sequence skips 1,000,000 numbers";
             }
@@ -334,7 +344,7 @@ fn describe<'a>(step: &'a Step, survey: &Survey) -> (&'static str, Option<&'a No
         }
         Remedy::Empty(node) if step.group == MAIN => {
             let text = format!(
-                "no copy survives: it starts EMPTY on {node}, and so does each store whose voters were the same"
+                "no copy survives: it starts EMPTY on {node}, and so does each store that has no copy either"
             );
             ("empty", Some(node), text)
         }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use purlin_consensus::node::Replica;
+use purlin_consensus::node::{RecoveryPart, Replica};
 use purlin_core::NodeName;
 use tokio::task::JoinSet;
 
@@ -23,6 +23,8 @@ pub struct Step {
     pub voters: BTreeSet<NodeName>,
     /// The nodes that discard their logs, and then receive the recovered one.
     pub discarding: BTreeSet<NodeName>,
+    /// The nodes whose damaged copies count as lost. Or else the chosen node, if its copy is damaged.
+    pub damaged: BTreeSet<NodeName>,
 }
 
 /// Where a group continues.
@@ -57,10 +59,31 @@ fn recoveries(steps: &[&Step]) -> BTreeMap<NodeName, Recoveries> {
     let mut all = BTreeMap::<_, Recoveries>::new();
     for step in steps {
         if let Some(node) = step.remedy.new_voter() {
-            all.entry(node.clone()).or_default().push((step.group.clone(), None));
+            all.entry(node.clone())
+                .or_default()
+                .push((step.group.clone(), RecoveryPart::Continue(step.damaged.clone())));
         }
     }
     all
+}
+
+/// Returns the nodes whose copies count as lost, and the newest other copy.
+///
+/// Only a current voter's copy replaces a damaged one. A former member may be much further behind.
+fn without_damaged<'a>(
+    replicas: &BTreeMap<&'a NodeName, &'a Replica>,
+) -> (BTreeSet<NodeName>, Option<(&'a NodeName, &'a Replica)>) {
+    let Some((_, latest)) = newest(replicas) else { return (BTreeSet::new(), None) };
+    let (damaged, intact): (BTreeMap<_, _>, _) =
+        replicas.clone().into_iter().partition(|(_, it)| it.is_damaged);
+    let is_voter = |(node, it): &(&NodeName, &Replica)| {
+        it.recoveries == latest.recoveries
+            && latest.voters.iter().flatten().any(|(voter, ..)| voter == *node)
+    };
+    match newest(&intact).filter(is_voter) {
+        None => (BTreeSet::new(), newest(replicas)),
+        kept => (damaged.into_keys().cloned().collect(), kept),
+    }
 }
 
 impl Survey {
@@ -76,6 +99,7 @@ impl Survey {
 
     fn step(&self, group: &str, replicas: &BTreeMap<&NodeName, &Replica>) -> Option<Step> {
         let (newest, record) = (newest(replicas), self.records.get(group));
+        let (mut damaged, kept) = without_damaged(replicas);
         let sets: Vec<Vec<(&NodeName, u64)>> =
             match (newest.filter(|(_, it)| !it.voters.is_empty()), record) {
                 (Some((_, it)), _) => it
@@ -91,6 +115,7 @@ impl Survey {
             };
         let exists = |(node, log): &&(&NodeName, u64)| {
             replicas.get(node).is_some_and(|it| it.log == *log && !it.is_excluded)
+                && !damaged.contains(*node)
         };
         let can_elect = sets.iter().all(|set| set.iter().filter(exists).count() * 2 > set.len());
         let is_recorded = |node: &NodeName, it: &Replica| {
@@ -100,7 +125,7 @@ impl Survey {
             })
         };
         let unopened = replicas.iter().find(|(node, it)| !it.is_open && is_recorded(node, it));
-        let remedy = match (newest, unopened) {
+        let remedy = match (kept, unopened) {
             (Some((node, it)), _)
                 if can_elect && it.leads && replicas.values().any(|it| it.is_excluded) =>
             {
@@ -116,6 +141,7 @@ impl Survey {
                 None => Remedy::Abandon,
             },
         };
+        damaged.extend(kept.filter(|(_, it)| it.is_damaged).map(|(node, _)| node.clone()));
         let discards = |node: &NodeName, it: &Replica| match &remedy {
             Remedy::Copy(kept, _) => node != kept && it.last.is_some(),
             Remedy::Working(_) | Remedy::Empty(_) => it.is_excluded,
@@ -127,7 +153,7 @@ impl Survey {
             .map(|(node, _)| (*node).clone());
         let (discarding, voters) =
             (discarding.collect(), sets.last()?.iter().map(|(node, _)| (*node).clone()).collect());
-        Some(Step { group: group.to_owned(), remedy, voters, discarding })
+        Some(Step { group: group.to_owned(), remedy, voters, discarding, damaged })
     }
 }
 
@@ -165,7 +191,7 @@ impl Catalogue {
                 &step.remedy
             {
                 for other in &step.discarding {
-                    let discard = (step.group.clone(), Some(node.clone()));
+                    let discard = (step.group.clone(), RecoveryPart::Discard(node.clone()));
                     discards.entry(other.clone()).or_default().push(discard);
                 }
             }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use purlin_cluster::MemberCallError;
-use purlin_consensus::node::Replica;
+use purlin_consensus::node::{RecoveryPart, Replica};
 use purlin_core::{NodeName, Outcome};
 use purlin_net::rpc::{CallError, Method, Rejection, ServeError};
 use tokio::time::timeout;
@@ -28,7 +28,7 @@ const READ_WITHIN: Duration = Duration::from_secs(1);
 const RECOVER_WITHIN: Duration = Duration::from_secs(300);
 
 type Report = (bool, BTreeMap<String, Replica>, BTreeMap<String, String>);
-pub(super) type Recoveries = Vec<(String, Option<NodeName>)>;
+pub(super) type Recoveries = Vec<(String, RecoveryPart)>;
 /// Each with its text, and whether the outcome is unknown.
 pub(super) type Failures = BTreeMap<String, (String, bool)>;
 
@@ -136,8 +136,10 @@ impl Catalogue {
             groups.dedup();
         }
         let mut replicas = raft.stored_replicas(&groups);
-        // A voter without disk space stops as soon as its reserved space is used.
-        replicas.iter_mut().for_each(|(group, it)| it.votes &= !raft.lacks_space(group));
+        // A voter without disk space stops as soon as its reserved space is used, and a damaged one at its next bad page.
+        replicas
+            .iter_mut()
+            .for_each(|(group, it)| it.votes &= !it.is_damaged && !raft.lacks_space(group));
         (copy.exists, replicas, records)
     }
 

@@ -162,6 +162,16 @@ fn a_recovery_ranks_by_recoveries_then_term_then_index() {
 }
 
 #[test]
+fn a_damaged_copy_counts_as_lost_only_beside_an_intact_voter() {
+    let damaged = |number| (number, Replica { is_damaged: true, ..voter(number, 9) });
+    let remedy = |replicas| survey(replicas).recovery().pop().map(|it| it.remedy);
+    assert_eq!(remedy(vec![damaged(1), (2, voter(2, 8))]), Some(Remedy::Copy(node(2), 8)));
+    assert_eq!(remedy(vec![damaged(1), (4, voter(4, 2))]), Some(Remedy::Copy(node(1), 9)));
+    assert_eq!(remedy(vec![damaged(1), damaged(2)]), None);
+    assert_eq!(remedy(vec![damaged(1), (2, voter(2, 9)), (3, voter(3, 9))]), None);
+}
+
+#[test]
 fn a_group_starts_empty_only_if_no_log_survives() {
     let remedy = |replicas| survey(replicas).recovery().remove(0).remedy;
     assert_eq!(remedy(vec![(2, blank())]), Remedy::Empty(node(2)));

@@ -75,7 +75,7 @@ impl DiskMachine for InRows {
     }
 }
 
-fn cluster(setup: fn(NodeBuilder) -> NodeBuilder) -> World {
+pub(crate) fn cluster(setup: fn(NodeBuilder) -> NodeBuilder) -> World {
     let mut world = World::builder(1).tolerate_panics().build();
     for name in NAMES {
         world.start_with(name, move |node| setup(node.raft_voters(NAMES))).unwrap();

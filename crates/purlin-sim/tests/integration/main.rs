@@ -5,6 +5,7 @@
 mod catalogue;
 mod cells;
 mod clock_jumps;
+mod damaged_copies;
 mod detectors;
 mod determinism;
 mod events;

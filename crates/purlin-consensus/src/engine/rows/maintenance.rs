@@ -41,6 +41,18 @@ impl Engine {
         tracing::error!(group = self.0.group, %error, "the group stops on this node");
     }
 
+    /// Scrubs the whole file without pauses, if the machine has one.
+    pub(crate) async fn scrub_rows(&self) -> io::Result<()> {
+        let Some(store) = self.rows() else { return Ok(()) };
+        let mut next = Some(Scrub::default());
+        while let Some(step) = next {
+            let (_writing, newest) = (store.writing.lock().await, store.newest());
+            next =
+                store.files.offload(move || newest.scrub(step)).await?.map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
+
     async fn maintain(&self, store: &RowStore) -> io::Result<Infallible> {
         let mut scrub = ScrubSchedule { at: self.first_scrub(store), step: Scrub::default() };
         let mut retry_at = Instant::now();
