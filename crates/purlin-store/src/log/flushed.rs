@@ -43,18 +43,24 @@ impl FlushedFile {
     }
 }
 
-/// What the file said when it was read. `None` if it was missing, or was cut short itself.
+/// What the file said when it was read.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Flushed(Option<Lsn>);
+pub(crate) enum Flushed {
+    Through(Lsn),
+    /// The file was cut short too. It is created with the first segment, so the log is not new.
+    Incomplete,
+    Missing,
+}
 
 impl Flushed {
     pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Self> {
-        let bytes = disk::read(disk, &dir.join(FILE))?.unwrap_or_default();
+        let Some(bytes) = disk::read(disk, &dir.join(FILE))? else { return Ok(Self::Missing) };
         let text = String::from_utf8_lossy(&bytes);
         let number = text.split_whitespace().next().and_then(|it| it.parse().ok()).map(Lsn);
         // An operator writes a single 0 to accept a loss.
         let is_whole = bytes.len() == LINE_BYTES || text.trim() == "0";
-        Ok(Self(is_whole.then(|| number.filter(|it| line(*it) == text).unwrap_or_default())))
+        let last = number.filter(|it| line(*it) == text).unwrap_or_default();
+        Ok(if is_whole { Self::Through(last) } else { Self::Incomplete })
     }
 
     /// Returns the last flushed record, if a log that ends before `next` lacks it. `rest` is what follows
@@ -63,7 +69,11 @@ impl Flushed {
         // An interrupted copy may lack this file too. A crash does not end a segment inside a record,
         // because a segment has its full length from the start.
         let ends_in_record = rest.iter().take(4).any(|it| *it != 0) && record::peek(rest).is_none();
-        self.0.or_else(|| ends_in_record.then_some(next)).filter(|last| *last >= next)
+        match self {
+            Self::Through(last) => (last >= next).then_some(last),
+            Self::Incomplete if next == Lsn(1) => Some(next),
+            Self::Incomplete | Self::Missing => ends_in_record.then_some(next),
+        }
     }
 }
 

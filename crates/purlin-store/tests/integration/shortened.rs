@@ -57,6 +57,14 @@ async fn a_log_without_its_last_segment_is_refused() {
 }
 
 #[tokio::test]
+async fn a_log_whose_files_are_all_empty_is_refused() {
+    let disk = killed().await;
+    cut(&disk, SEGMENT, 0);
+    cut(&disk, FLUSHED, 0);
+    assert!(is_refused(&disk));
+}
+
+#[tokio::test]
 async fn a_damaged_last_record_is_not_taken_for_a_torn_write() {
     let disk = killed().await;
     disk.flip_bit(SEGMENT.as_ref(), 140, 1);
