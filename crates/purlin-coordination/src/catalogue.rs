@@ -91,6 +91,8 @@ struct Inner {
     reserved: Vec<Reserved>,
     /// The number of names in `raft.voters`.
     first_voters: usize,
+    /// Whether this node has started without a log of `main`.
+    is_new: bool,
     /// Set when `main` is opened, which needs the catalogue as its registrar.
     kv: OnceLock<Kv>,
     copy: watch::Sender<Arc<LocalCopy>>,
@@ -150,6 +152,7 @@ impl Catalogue {
             data: Arc::downgrade(data),
             reserved: host.reserved().copied().collect(),
             first_voters: host.settings().list("raft.voters").len(),
+            is_new,
             kv: OnceLock::new(),
             copy: watch::Sender::new(Arc::new(copy)),
             is_copy_unsaved: AtomicBool::new(false),
@@ -189,8 +192,8 @@ impl Catalogue {
             };
             let earlier = tokio::select! {
                 biased;
-                earlier = Box::pin(catalogue.watch_foundings(&main)) => earlier,
-                Some(earlier) = catalogue.0.raft.find_earlier_founding() => earlier,
+                earlier = Box::pin(catalogue.watch_foundings(&main)) => earlier.to_string(),
+                Some(earlier) = catalogue.0.raft.find_earlier_founding(catalogue.0.is_new) => earlier,
                 () = duties => return,
             };
             catalogue.set_aside(&earlier).await;

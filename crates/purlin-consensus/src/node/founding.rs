@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use purlin_core::NodeName;
 use purlin_net::History;
 
 use super::Raft;
@@ -15,14 +14,15 @@ const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(1);
 const SEARCH_EVERY: Duration = Duration::from_secs(5);
 
 impl Raft {
-    /// Waits for a member that has a log of an earlier founding of `main`. Returns `None` once there can be none.
+    /// Waits for a sign of an earlier founding of `main`, and names it. Returns `None` once there can be none.
     ///
     /// All first voters may lose their disks and not see the later members in time. While a group has its
     /// first members, no other node can have a log of that founding. The cluster's history shows which
-    /// founding is the earlier one.
+    /// founding is the earlier one. If this node has created its log since its start (`is_new`), the history
+    /// alone is proof. Earlier releases let such a group run, and it may have been in use since.
     #[doc(hidden)]
     #[purlin_macros::compiled_once]
-    pub async fn find_earlier_founding(&self) -> Option<NodeName> {
+    pub async fn find_earlier_founding(&self, is_new: bool) -> Option<String> {
         let engine = self.engine(MAIN).ok()?;
         let (mut known, mut members) = (self.0.rpc.transport().history(), self.0.cluster.watch());
         let history = known.wait_for(Option::is_some).await.ok().and_then(|it| it.clone())?;
@@ -35,15 +35,17 @@ impl Raft {
             if is_origin || !engine.has_first_members() || engine.has_ended() {
                 return None;
             }
+            // A new log that replays the entries lists the first members for a moment, without being one.
+            let is_founder = || engine.votes(engine.id()) && engine.has_first_members();
+            if is_new && !history.is_restored() && is_founder() {
+                return Some(format!("history {history}"));
+            }
             let reported = self.identify_all(&engine, &[].into(), IDENTIFY_TIMEOUT).await;
             let outsider = reported.into_iter().find(|(node, identity)| {
                 !engine.has_member(node) && identity.is_some_and(|it| !it.is_blank)
             });
-            // A new log that replays the entries lists the first members for a moment, without being one.
-            if let Some((node, _)) =
-                outsider.filter(|_| engine.has_first_members() && engine.votes(engine.id()))
-            {
-                return Some(node);
+            if let Some((node, _)) = outsider.filter(|_| is_founder()) {
+                return Some(node.to_string());
             }
             drop(tokio::time::timeout(SEARCH_EVERY, members.changed()).await);
         }

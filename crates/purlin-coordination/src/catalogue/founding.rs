@@ -2,7 +2,7 @@
 //!
 //! | group | it is founded only if |
 //! |---|---|
-//! | `main` | no reachable node has a copy of the catalogue |
+//! | `main` | no reachable node has a copy of the catalogue, or the cluster's history |
 //! | any other | `main` has recorded its blank logs, and had no record with other logs |
 //!
 //! First voters that reach no copy cannot tell a loss from a first start, and found `main` again. They
@@ -221,7 +221,7 @@ impl Catalogue {
     }
 
     /// Stops this node's groups for good, because `earlier` belongs to an earlier founding of `main`.
-    pub(super) async fn set_aside(&self, earlier: &NodeName) {
+    pub(super) async fn set_aside(&self, earlier: &str) {
         tracing::error!(%earlier, "{SET_ASIDE}");
         self.0.is_set_aside.store(true, Ordering::Relaxed);
         self.0.raft.stop().await;

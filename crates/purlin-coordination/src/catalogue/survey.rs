@@ -39,7 +39,7 @@ pub struct Survey {
     pub replicas: BTreeMap<NodeName, BTreeMap<String, Replica>>,
     /// The nodes that are still starting, or run an earlier release or no Raft.
     pub without_method: BTreeSet<NodeName>,
-    /// Whether any of the nodes has a copy of the catalogue.
+    /// Whether any of the nodes has a copy of the catalogue, or a history that proves that `main` existed.
     pub(super) has_copy: bool,
     /// The newest record of each group among those copies.
     pub(super) records: BTreeMap<String, Record>,
@@ -140,7 +140,11 @@ impl Catalogue {
         replicas
             .iter_mut()
             .for_each(|(group, it)| it.votes &= !it.is_damaged && !raft.lacks_space(group));
-        (copy.exists, replicas, records)
+        // A history arrives in the first handshake, before its sender is a member. Only a restore makes one
+        // without `main`.
+        let history = self.0.rpc.transport().history();
+        let has_history = history.borrow().as_ref().is_some_and(|it| !it.is_restored());
+        (copy.exists || has_history, replicas, records)
     }
 
     /// Asks every reachable member for all its logs.

@@ -211,3 +211,25 @@ fn a_wiped_first_voter_without_seeds_regains_its_vote() -> Result<(), Failure> {
     }
     Ok(())
 }
+
+#[test]
+fn a_second_founding_stops_when_it_takes_the_history_of_nodes_without_a_vote() -> Result<(), Failure>
+{
+    let mut world = cluster(1)?;
+    world.crash("n2").crash("n3").lose_disk("n1").restart("n1")?;
+    put(&mut world, "of the second founding")?;
+    settle(world.restart("n2")?.restart("n3")?)?;
+    assert!(put(&mut world, "refused").is_err());
+    Ok(())
+}
+
+#[test]
+fn a_history_alone_keeps_main_from_being_founded_again() -> Result<(), Failure> {
+    let mut world = World::new(1);
+    world.start_with("n1", |node| node.raft_voters(["n1"]))?.start("n2")?.start("n3")?;
+    settle(&mut world)?;
+    settle(world.lose_disk("n1").restart("n1")?)?;
+    let reason = world.on("n1", async |node| catalogue(&node).unready_reason().await)?;
+    assert!(reason.is_some_and(|it| it.contains("group main existed")));
+    Ok(())
+}
