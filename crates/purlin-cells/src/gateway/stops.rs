@@ -115,7 +115,7 @@ impl Gateway {
 
 impl GlobalGroup for Gateway {
     fn need<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Option<String>> {
-        Box::pin(async {
+        Box::pin(async move {
             let (voter, global, stopping) = self.survey(node).await?;
             // A voter that this gateway cannot reach may be what gives the other cells their majority.
             let is_unknown = node != self.group.node() && global.tolerates(&stopping).is_none();
