@@ -34,6 +34,9 @@ use crate::{
 
 /// The maximum number of random numbers in a history.
 const NUMBERS_MAX: usize = 16;
+/// A history that was derived from the group `main` has two numbers with this difference. Unlike a
+/// flag, a number is stored and passed on by earlier releases too.
+const MAIN_MARK: u64 = 0x6d61_696e;
 /// The maximum number of foreign nodes that are remembered.
 const FOREIGN_MAX: usize = 64;
 /// The maximum number of peers that a node with earlier data remembers.
@@ -71,6 +74,25 @@ impl History {
     #[must_use]
     pub fn is_restored(&self) -> bool {
         self.is_restored
+    }
+
+    /// Marks the history as derived from the logs of the group `main`, if it can take another number.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_main(mut self) -> Self {
+        if !self.is_of_main() && self.numbers.len() < NUMBERS_MAX {
+            self.numbers.extend(self.numbers.first().and_then(|it| it.checked_add(MAIN_MARK)));
+        }
+        self
+    }
+
+    /// Whether the history proves that `main` has existed. One that a program or a restore has set does not.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_of_main(&self) -> bool {
+        self.numbers()
+            .filter_map(|it| it.checked_add(MAIN_MARK))
+            .any(|it| self.numbers.contains(&it))
     }
 
     pub(crate) fn established(self, is_established: bool) -> Self {
@@ -180,13 +202,16 @@ impl TransportState {
         self.env.trust.histories.own.borrow().clone()
     }
 
-    /// Takes `history` as this node's own, unless it has one. Takes the mark of a restore too.
+    /// Takes `history` as this node's own, unless it has one. Takes the marks of the same history too.
     pub(crate) fn adopt_history(&self, history: &History) {
         let trust = &self.env.trust;
         let is_new = trust.histories.own.send_if_modified(|own| {
             let before = own.clone();
             let kept = own.get_or_insert_with(|| history.clone().established(false));
             kept.is_restored |= history.is_restored && kept.is_same(history);
+            if history.is_of_main() && kept.is_same(history) {
+                *kept = kept.clone().of_main();
+            }
             *own != before
         });
         if is_new {

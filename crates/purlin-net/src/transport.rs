@@ -173,7 +173,7 @@ impl Transport {
     }
 
     /// Watches this node's history. It is `None` until the node founds or adopts one. After that
-    /// only a restore marks it. The caller stores it for [`TransportConfig::history`].
+    /// it is only marked, as by a restore. The caller stores it for [`TransportConfig::history`].
     #[must_use]
     pub fn history(&self) -> watch::Receiver<Option<History>> {
         self.inner.env.trust.histories.own.subscribe()

@@ -18,8 +18,8 @@ impl Raft {
     ///
     /// All first voters may lose their disks and not see the later members in time. While a group has its
     /// first members, no other node can have a log of that founding. The cluster's history shows which
-    /// founding is the earlier one. If this node has created its log since its start (`is_new`), the history
-    /// alone is proof. Earlier releases let such a group run, and it may have been in use since.
+    /// founding is the earlier one. If this node has created its log since its start (`is_new`), a history
+    /// of `main` is proof. Earlier releases let such a group run, and it may have been in use since.
     #[doc(hidden)]
     #[purlin_macros::compiled_once]
     pub async fn find_earlier_founding(&self, is_new: bool) -> Option<String> {
@@ -37,7 +37,7 @@ impl Raft {
             }
             // A new log that replays the entries lists the first members for a moment, without being one.
             let is_founder = || engine.votes(engine.id()) && engine.has_first_members();
-            if is_new && !history.is_restored() && is_founder() {
+            if is_new && history.is_of_main() && is_founder() {
                 return Some(format!("history {history}"));
             }
             let reported = self.identify_all(&engine, &[].into(), IDENTIFY_TIMEOUT).await;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use purlin_core::Instant;
 use purlin_host::{Host, WeakHost};
+use purlin_net::History;
 
 use super::{CoordinationCapability, CoordinationService, MAIN};
 
@@ -30,7 +31,8 @@ pub(super) async fn wait_for_members(host: &Host) {
     drop(tokio::time::timeout(wait, has_met).await);
 }
 
-/// Founds the history once this node leads `main`, unless a peer supplies one first.
+/// Founds the history once this node leads `main`, unless a peer supplies one first. A history of release
+/// 0.1.2 gets its mark.
 pub(super) async fn found(host: WeakHost, started: Instant) {
     while let Some(pause) = host.upgrade().and_then(|host| attempt(&host, started)) {
         tokio::time::sleep(pause).await;
@@ -40,7 +42,8 @@ pub(super) async fn found(host: WeakHost, started: Instant) {
 /// Returns the pause before the next attempt, or `None` if there is nothing left to do.
 fn attempt(host: &Host, started: Instant) -> Option<Duration> {
     let (transport, cluster) = (host.transport().ok()?, host.cluster().ok()?);
-    if transport.history().borrow().is_some() || host.data_dir().ok()?.is_closed() {
+    let known = transport.history().borrow().clone();
+    if known.as_ref().is_some_and(History::is_of_main) || host.data_dir().ok()?.is_closed() {
         return None;
     }
     let has_waited = host.clock().now().saturating_since(started) >= MEMBER_WAIT;
@@ -49,8 +52,9 @@ fn attempt(host: &Host, started: Instant) -> Option<Duration> {
     if (has_waited || cluster.view().alive().count() >= expected)
         && let Some(history) = raft.and_then(|raft| raft.history_as_leader(MAIN))
     {
-        transport.found_history(&history);
+        transport.found_history(&history.of_main());
         return None;
     }
-    Some(Duration::from_millis(if has_waited { 250 } else { 25 }))
+    let pause = Duration::from_millis(if has_waited { 250 } else { 25 });
+    Some(if known.is_some() { MEMBER_WAIT } else { pause })
 }

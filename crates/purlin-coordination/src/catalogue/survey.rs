@@ -140,10 +140,9 @@ impl Catalogue {
         replicas
             .iter_mut()
             .for_each(|(group, it)| it.votes &= !it.is_damaged && !raft.lacks_space(group));
-        // A history arrives in the first handshake, before its sender is a member. Only a restore makes one
-        // without `main`.
+        // A history arrives in the first handshake, before its sender is a member.
         let history = self.0.rpc.transport().history();
-        let has_history = history.borrow().as_ref().is_some_and(|it| !it.is_restored());
+        let has_history = history.borrow().as_ref().is_some_and(|it| it.is_of_main());
         (copy.exists || has_history, replicas, records)
     }
 

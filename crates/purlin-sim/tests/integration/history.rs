@@ -225,11 +225,30 @@ fn a_second_founding_stops_when_it_takes_the_history_of_nodes_without_a_vote() -
 
 #[test]
 fn a_history_alone_keeps_main_from_being_founded_again() -> Result<(), Failure> {
-    let mut world = World::new(1);
-    world.start_with("n1", |node| node.raft_voters(["n1"]))?.start("n2")?.start("n3")?;
-    settle(&mut world)?;
-    settle(world.lose_disk("n1").restart("n1")?)?;
-    let reason = world.on("n1", async |node| catalogue(&node).unready_reason().await)?;
-    assert!(reason.is_some_and(|it| it.contains("group main existed")));
+    for is_restored in [false, true] {
+        let mut world = World::new(1);
+        world.start_with("n1", |node| node.raft_voters(["n1"]))?.start("n2")?.start("n3")?;
+        settle(&mut world)?;
+        if is_restored {
+            world.at("n2", |node| node.transport().mark_restored());
+            settle(&mut world)?;
+        }
+        settle(world.lose_disk("n1").restart("n1")?)?;
+        let reason = world.on("n1", async |node| catalogue(&node).unready_reason().await)?;
+        assert!(reason.is_some_and(|it| it.contains("group main existed")));
+    }
     Ok(())
+}
+
+#[test]
+fn main_is_founded_under_a_history_that_a_program_has_set() -> Result<(), Failure> {
+    let mut world = World::new(1);
+    for name in NAMES {
+        world.start_with(name, |node| node.raft_voters(NAMES))?;
+        world.at("n1", |node| {
+            node.transport().found_history(&purlin_net::History::new([7]).unwrap())
+        });
+    }
+    settle(&mut world)?;
+    put(world.run_for(secs(10))?, "stored")
 }
