@@ -27,13 +27,11 @@ impl Known {
     }
 }
 
-const NO_HOLE: (Violation, &str) = (Violation::FalseAudit, "no hole");
 const RESTORE: &[Action] = &[Action::Restore];
 const BUSY_BACKUP: (&str, u64) = ("2500:backup:178 153:restore:320", 2);
 const EARLY_BACKUP: (&str, u64) =
     ("495:backup:726 99:restore:844 135:backup:354 2523:slow-disk:474 109:clock-jump:286", 21);
 const DISKS_WITH_LATE_CLOCK: (&str, u64) = ("0:clock-jump:4 0:replace-all-disks:4", 1);
-const STALE_SURVIVOR: (&str, u64) = ("167:partition:457 1013:lose-majority:373", 1);
 
 /// The change that fixes a fault deletes its entry.
 pub const KNOWN: &[Known] = &[
@@ -56,18 +54,6 @@ pub const KNOWN: &[Known] = &[
         replay: BUSY_BACKUP,
     },
     Known {
-        fault: "New events reuse the positions of those that the backup lacks",
-        actions: RESTORE,
-        signs: &[(Violation::ReaderSkipped, "")],
-        replay: EARLY_BACKUP,
-    },
-    Known {
-        fault: "A pipeline that reads events keeps its partition name after a restore",
-        actions: RESTORE,
-        signs: &[(Violation::SinkSkipped, ""), NO_HOLE],
-        replay: BUSY_BACKUP,
-    },
-    Known {
         fault: "A restore brings back the keys of forgotten subjects, also with `--overwrite`",
         actions: RESTORE,
         signs: &[(Violation::Unforgotten, "")],
@@ -84,12 +70,6 @@ pub const KNOWN: &[Known] = &[
         actions: &[Action::ClockJump],
         signs: &[(Violation::Outage, "Superseded")],
         replay: DISKS_WITH_LATE_CLOCK,
-    },
-    Known {
-        fault: "After a recovery, new events reuse the positions of those that were lost",
-        actions: &[Action::LoseMajority],
-        signs: &[(Violation::SinkSkipped, ""), (Violation::ReaderSkipped, ""), NO_HOLE],
-        replay: STALE_SURVIVOR,
     },
     Known {
         fault: "A recovery continues each group from its own newest copy, so the groups can lose different writes",

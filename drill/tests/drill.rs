@@ -67,6 +67,17 @@ fn the_shop_survives_a_machine_that_the_autopilot_replaces() {
 }
 
 #[test]
+fn no_reader_or_sink_skips_an_event_after_a_recovery_or_a_restore() {
+    for (seed, schedule) in
+        [(1, "167:partition:457 1013:lose-majority:373"), (2, "2500:backup:178 153:restore:320")]
+    {
+        let findings = simulate(seed, schedule).findings;
+        let has = |violation| findings.iter().any(|it| it.has((violation, "")));
+        assert!(!has(Violation::ReaderSkipped) && !has(Violation::SinkSkipped), "{findings:?}");
+    }
+}
+
+#[test]
 fn a_node_that_is_ready_before_it_votes_is_detected() {
     let control = Runner { is_ready_early: true, ..Runner::default() };
     // With these choices the operator does not drain, so only readiness protects the votes.

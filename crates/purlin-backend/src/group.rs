@@ -77,10 +77,9 @@ impl GroupManager {
         })
     }
 
-    /// Makes a recovery of the store's group first apply the command that `raise` returns, which must
-    /// raise the fencing tokens above its argument.
+    /// See `Catalogue::raise_after_recovery`.
     #[doc(hidden)]
-    pub fn raise_after_recovery<M: Machine>(&self, raise: fn(u64) -> M::Command) {
+    pub fn raise_after_recovery<M: Machine>(&self, raise: fn(u64) -> Vec<M::Command>) {
         self.catalogue.raise_after_recovery::<M>(raise);
     }
 
@@ -249,10 +248,18 @@ impl GroupManager {
 
     /// Raises the counters of a new group to its floor, if it has one.
     async fn raise<M: Machine>(self: Arc<Self>, group: Group<M>) {
-        while let Some(raise) = self.floor.get().and_then(|it| self.catalogue.raise_to::<M>(*it))
-            && Box::pin(group.command(&raise, RAISE_WITHIN)).await.is_err()
-        {
-            sleep(CHECK_INTERVAL / 10).await;
+        let (commands, started) =
+            (self.floor.get().and_then(|it| self.catalogue.raise_to::<M>(*it)), Instant::now());
+        for command in commands.unwrap_or_default() {
+            while Box::pin(group.command(&command, RAISE_WITHIN)).await.is_err() {
+                // The group may wait for days until all its members have the release that the command needs.
+                sleep(if started.elapsed() < RAISE_WITHIN {
+                    CHECK_INTERVAL / 10
+                } else {
+                    RAISE_WITHIN
+                })
+                .await;
+            }
         }
     }
 

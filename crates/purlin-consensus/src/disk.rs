@@ -114,6 +114,13 @@ pub trait DiskMachine: Send + Sync + 'static {
         1
     }
 
+    /// See [`Machine::wants_upgrade`]. The leader calls it in a task, so read at most a few rows.
+    #[must_use]
+    fn wants_upgrade(rows: &Rows) -> bool {
+        let _ = rows;
+        true
+    }
+
     /// See [`Machine::timeout`].
     fn timeout(rows: &mut Rows, meta: &Meta, timer: &str, effects: &mut Effects) {
         let _ = (rows, meta, timer, effects);
@@ -188,6 +195,10 @@ impl<M: DiskMachine> Machine for OnDisk<M> {
 
     fn since(command: &M::Command) -> u32 {
         M::since(command)
+    }
+
+    fn wants_upgrade(&self) -> bool {
+        self.read(M::wants_upgrade).unwrap_or(false)
     }
 
     fn timeout(&mut self, meta: &Meta, timer: &str, effects: &mut Effects) {

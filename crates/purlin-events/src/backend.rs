@@ -37,6 +37,11 @@ pub(crate) trait Backend: std::any::Any + Send + Sync {
         false
     }
 
+    /// Makes new events skip all positions from before `at_us`, if the back end can. See [`crate::skips`].
+    fn skip(&self, _at_us: u64, _earlier: crate::skips::Ranges) -> Answer<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// Returns the greatest position that any reader can have received.
     fn last_position(&self) -> Answer<'_, u64> {
         Box::pin(async { Ok(self.info(Freshness::Latest).await?.head) })

@@ -18,7 +18,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     EventStore,
-    machine::{EventMachine, raise_tokens},
+    machine::{EventMachine, raise},
     spread::Spread,
     store::{Inner, Runtime, Source},
 };
@@ -134,6 +134,8 @@ impl Capability for EventsCapability {
     async fn start(self, host: &Host, (): ()) -> Result<EventService, BoxError> {
         let settings = host.settings();
         let (kind, manager) = (kind(&settings), GroupManager::new(host, STORE));
+        let recoveries =
+            manager.as_ref().map(GroupManager::announced_recoveries).unwrap_or_default();
         let source = match database(&settings).map_err(ConfigError::from)? {
             Some(database) => database,
             None => manager.map_or(Source::Missing, |it| Source::Replicated(Arc::new(it))),
@@ -148,6 +150,7 @@ impl Capability for EventsCapability {
             stopping: closed.child_token(),
             copy_mark: std::sync::OnceLock::new(),
             closed,
+            recoveries,
         };
         let (stop_requested, stopping) = (host.stop_requested(), runtime.stopping.clone());
         runtime.tasks.add(Box::pin(async move {
@@ -164,7 +167,7 @@ impl Capability for EventsCapability {
             runtime: Arc::new(runtime),
         }));
         if let Source::Replicated(manager) = &store.0.source {
-            manager.raise_after_recovery::<OnDisk<EventMachine>>(raise_tokens);
+            manager.raise_after_recovery::<OnDisk<EventMachine>>(|at_us| raise(at_us, [].into()));
             let store = Arc::downgrade(&store.0);
             manager.serve_instances(move |name| {
                 let is_valid = crate::limits::check_name("scope", name).is_ok();

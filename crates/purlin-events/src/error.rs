@@ -59,8 +59,8 @@ pub enum EventError {
     /// A batch is no longer claimed: it expired, or was already acknowledged. Claim the next one.
     #[error("the batch is no longer claimed: it has expired or was already acknowledged")]
     Fenced,
-    /// The store has lost events that a [`Follow`](crate::Follow) had passed, in a restore or a failover
-    /// of PostgreSQL. Other events may now have those positions. Discard what you derived from
+    /// The store has lost events that a [`Follow`](crate::Follow) had passed, in a restore, a recovery or a
+    /// failover. On PostgreSQL, other events may now have those positions. Discard what you derived from
     /// the events, or call again to continue with new ones.
     #[error(
         "the store no longer has the events that were read up to position {position}, as after a \

@@ -19,7 +19,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 ///
 /// # Guarantees
 /// It returns each matching event once. It reads from the store at the caller's pace, so a slow caller
-/// misses nothing and delays nobody. On the minority side of a partition it waits. If PostgreSQL loses
+/// misses nothing and delays nobody. On the minority side of a partition it waits. If the store loses
 /// events that it has returned, it returns [`EventError::HistoryChanged`] once.
 #[derive(Debug)]
 pub struct Follow {
@@ -52,6 +52,11 @@ impl Scope {
 
     fn history(&self) -> u64 {
         self.0.backend.get().map_or(0, Backend::history)
+    }
+
+    /// Returns a number that grows before this node reads a state that lacks acknowledged events.
+    pub(crate) fn losses(&self) -> u64 {
+        self.history() + self.0.runtime.recoveries.load(Ordering::Relaxed)
     }
 
     /// Waits until events after `position` can be read. All waiters of a node share one request.
@@ -95,14 +100,14 @@ impl Follow {
     /// stored elsewhere, because a follower beyond the head skips the next events.
     ///
     /// # Errors
-    /// [`EventError::HistoryChanged`] if the position is beyond the head, as after a restore. The follower
-    /// then continues from the head. Otherwise as [`Follow::next`].
+    /// [`EventError::HistoryChanged`] if the event at the position was lost, as in a restore. The follower
+    /// then continues with the new events. Otherwise as [`Follow::next`].
     #[purlin_macros::compiled_once]
     pub async fn check(&mut self) -> Result<(), EventError> {
         self.query.check()?;
         let (head, position) = (self.scope.backend().await?.last_position().await?, self.position);
         if position <= head {
-            return Ok(());
+            return self.leave_lost_range(head).await;
         }
         (self.position, self.anchor) = (head, (head, None));
         Err(EventError::HistoryChanged { position })
@@ -148,6 +153,7 @@ impl Follow {
                 Box::pin(self.enter_history()).await?;
                 continue;
             }
+            self.leave_lost_range(page.position).await?;
             if let Some(last) = page.events.last() {
                 self.anchor = (last.position(), Some(last.id().into_owned()));
             }
@@ -155,6 +161,17 @@ impl Follow {
             self.unread = page.events.into();
         }
         Ok(())
+    }
+
+    /// Fails if the position is that of a lost event, and moves past it. The scope has reached `head`.
+    async fn leave_lost_range(&mut self, head: u64) -> Result<(), EventError> {
+        let position = self.position;
+        let Some(end) = self.scope.skips_between(position, head).await?.end_of_lost(position)
+        else {
+            return Ok(());
+        };
+        (self.position, self.anchor) = (end, (end, None));
+        Err(EventError::HistoryChanged { position })
     }
 
     /// Continues in the current history, and fails if that lacks the anchor.

@@ -44,6 +44,7 @@ mod query;
 mod read;
 mod replicated;
 mod scope;
+mod skips;
 mod spread;
 mod store;
 mod subjects;

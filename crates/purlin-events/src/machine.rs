@@ -1,4 +1,6 @@
-//! One scope as the state machine of a Raft group. This is format 1.
+//! One scope as the state machine of a Raft group.
+//!
+//! Version 2 adds [`Command::Skip`]. A group keeps version 1 until it needs that, so that a rollback works.
 //!
 //! | key | value |
 //! |---|---|
@@ -6,9 +8,10 @@
 //! | `i` ID | the position of an event whose author gave an id |
 //! | `h` TERM, `b` TERM POSITION | the `index` |
 //! | `r` KEY | a record: its version and its value |
-//! | `p`, `v` | the greatest position, and the greatest version of a record |
+//! | `p`, `v` | the `head`, and the greatest version of a record |
 
 mod events;
+mod head;
 mod index;
 mod invariants;
 #[cfg(test)]
@@ -27,6 +30,7 @@ use crate::{
     append::AppendCommand,
     backend::{Commit, Cut, Listing, ReadRequest, Record},
     limits::PAGE_BYTES,
+    skips::Ranges,
 };
 
 const EVENTS: u8 = b'e';
@@ -34,14 +38,16 @@ const IDS: u8 = b'i';
 const RECORDS: u8 = b'r';
 const REVISION: u8 = b'v';
 
-/// The record that a recovery writes. Its number replaces each lower base of a subscription's tokens.
+/// The record that a recovery or a restore writes. Its number replaces each lower base of a subscription's tokens.
 pub(crate) const TOKEN_FLOOR: &str = "f/tokens";
 
-/// Returns the command that raises the fencing tokens of all subscriptions above `floor`.
-pub(crate) fn raise_tokens(floor: u64) -> ByteVec {
+/// Returns the commands after which no fencing token and no position from before `at_us` repeats. The first
+/// also requests version 2, which the second needs.
+pub(crate) fn raise(at_us: u64, earlier: Ranges) -> Vec<ByteVec> {
     let mut commit = Commit::default();
-    commit.put(TOKEN_FLOOR.to_owned(), &floor);
-    encode(&Command::<Bytes>::Commit(commit)).into()
+    commit.put(TOKEN_FLOOR.to_owned(), &at_us);
+    let commands: [Command; 2] = [Command::Commit(commit), Command::Skip { at_us, earlier }];
+    commands.iter().map(|it| encode(it).into()).collect()
 }
 
 /// The machine of each scope's group.
@@ -56,7 +62,15 @@ pub(crate) enum Command<B = Bytes> {
     Commit(Commit),
     /// Encoded commands of the other kinds, which succeed or fail separately. `T` lists their replies.
     Merged(Vec<B>),
+    /// Raises the floor of new positions, and adds the ranges of a backup. It is never merged.
+    Skip {
+        at_us: u64,
+        earlier: Ranges,
+    },
 }
+
+/// The first byte of an encoded [`Command::Skip`].
+const SKIP_TAG: u8 = 4;
 
 /// The answer is in postcard, unless its variant says otherwise.
 #[derive(Debug, Serialize, Deserialize)]
@@ -111,14 +125,20 @@ fn apply(rows: &mut Rows, command: &[u8], now_ms: u64, may_merge: bool) -> Vec<u
         Ok(Command::Merged(all)) if may_merge => {
             done(all.iter().map(|it| apply(rows, it, now_ms, false)).collect::<Vec<_>>())
         }
-        Ok(Command::Merged(_)) => invalid("merged commands are nested".to_owned()),
+        Ok(Command::Skip { at_us, earlier }) if may_merge => {
+            head::raise_floor(rows, at_us, earlier);
+            done(())
+        }
+        Ok(Command::Merged(_) | Command::Skip { .. }) => {
+            invalid("merged commands are nested".to_owned())
+        }
         Err(why) => invalid(why.to_string()),
     }
 }
 
 impl DiskMachine for EventMachine {
     const NAME: &'static str = "events";
-    const VERSION: u32 = 1;
+    const VERSION: u32 = 2;
     const COMPARES_STATE: bool = true;
     type Command = ByteVec;
     type Reply = ByteVec;
@@ -127,12 +147,20 @@ impl DiskMachine for EventMachine {
         apply(rows, &command, meta.wall.as_millis(), true).into()
     }
 
+    fn since(command: &ByteVec) -> u32 {
+        if command.first() == Some(&SKIP_TAG) { 2 } else { 1 }
+    }
+
+    fn wants_upgrade(rows: &Rows) -> bool {
+        rows.get(&key(RECORDS, TOKEN_FLOOR)).is_some()
+    }
+
     fn find_violations(rows: &Rows, found: &mut Violations) {
         invariants::find(rows, found);
     }
 
     fn query(rows: &Rows, query: &[u8]) -> Option<QueryReply> {
-        let (head, mut is_news) = (|| counter(rows, events::HEAD), true);
+        let (head, mut is_news) = (|| counter(rows, head::HEAD), true);
         let answer = match postcard::from_bytes(query).ok()? {
             Question::Read(request) => {
                 let mut page = Vec::new();

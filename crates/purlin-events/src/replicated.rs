@@ -2,14 +2,17 @@
 
 use bytes::Bytes;
 use purlin_backend::{GroupClient, Merging, POLL_TIMEOUT, REQUEST_TIMEOUT, StoreError};
+use purlin_consensus::CommandError;
 use serde::de::DeserializeOwned;
+use tokio::time::{Instant, sleep};
 
 use crate::{
     Appended, Event, EventError, ScopeInfo, StreamInfo,
     append::AppendCommand,
     backend::{Answer, Backend, Commit, Cut, Freshness, Listing, RawPage, ReadRequest, Record},
     event::body::take_varint,
-    machine::{Command, EventMachine, Question, Rejection, encode},
+    machine::{Command, EventMachine, Question, Rejection, encode, raise},
+    skips::Ranges,
 };
 
 /// One scope's group.
@@ -71,6 +74,30 @@ pub(crate) fn decode_page(answer: Bytes) -> Option<RawPage> {
 impl Backend for Replicated {
     fn is_recoverable(&self) -> bool {
         true
+    }
+
+    fn skip(&self, at_us: u64, earlier: Ranges) -> Answer<'_, ()> {
+        Box::pin(async move {
+            let deadline = Instant::now() + REQUEST_TIMEOUT;
+            for command in raise(at_us, earlier) {
+                while let Err(error) =
+                    Box::pin(self.0.group().command(&command, REQUEST_TIMEOUT)).await
+                {
+                    match error {
+                        _ if Instant::now() < deadline => sleep(REQUEST_TIMEOUT / 100).await,
+                        CommandError::TooNew { .. } => {
+                            tracing::warn!(
+                                group = self.0.group().name(),
+                                "a member is down or runs release 0.1.2, so new events may reuse positions"
+                            );
+                            break;
+                        }
+                        error => return Err(StoreError::Unavailable(error.to_string()).into()),
+                    }
+                }
+            }
+            Ok(())
+        })
     }
 
     fn append(&self, command: AppendCommand) -> Answer<'_, Appended> {

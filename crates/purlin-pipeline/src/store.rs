@@ -16,9 +16,8 @@ mod letters;
 use std::{sync::Arc, time::Duration};
 
 use purlin_core::Clock;
-use purlin_tables::{Row, Table, TableError, Tables, Transaction};
+use purlin_tables::{Reopened, Row, Table, TableError, Tables, Transaction};
 use serde::{Deserialize, Serialize};
-use tokio::sync::OnceCell;
 
 use self::{
     ledgers::{LedgerRow, MarkRow},
@@ -50,7 +49,7 @@ pub(crate) struct Storage {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) config: Config,
     tables: Tables,
-    opened: OnceCell<Store>,
+    opened: Reopened<Store>,
 }
 
 /// The open tables.
@@ -91,7 +90,7 @@ fn erased<'a, T>(request: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a, 
 
 impl Storage {
     pub(crate) fn new(tables: Tables, clock: Arc<dyn Clock>, config: Config) -> Self {
-        Self { clock, config, tables, opened: OnceCell::new() }
+        Self { clock, config, tables, opened: Reopened::new(|it| it.pipelines.is_lost()) }
     }
 
     /// Whether all members use the same store.
@@ -101,13 +100,13 @@ impl Storage {
 
     /// Opens the store, and creates it if necessary.
     pub(crate) async fn create(&self) -> Result<&Store> {
-        self.opened.get_or_try_init(|| erased(self.open())).await
+        self.opened.cell().get_or_try_init(|| erased(self.open())).await
     }
 
     /// Opens the store if any member has created it.
     #[purlin_macros::compiled_once]
     pub(crate) async fn find(&self) -> Result<Option<&Store>> {
-        if !self.opened.initialized() {
+        if !self.opened.cell().initialized() {
             match erased(self.tables.table(PipelineRow::TABLE)).await {
                 Err(TableError::NotFound(_)) => return Ok(None),
                 found => drop(found?),

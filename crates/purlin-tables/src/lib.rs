@@ -45,6 +45,7 @@ mod error;
 pub mod limits;
 mod machine;
 mod query;
+mod reopened;
 mod row;
 #[cfg(feature = "replicated")]
 mod sharded;
@@ -60,7 +61,7 @@ pub use purlin_backend::StoreError;
 pub use purlin_macros::Row;
 
 #[doc(hidden)]
-pub use self::{capability::tail::Tail, value::encode as encode_value};
+pub use self::{capability::tail::Tail, reopened::Reopened, value::encode as encode_value};
 pub use self::{
     capability::{TablesCapability, TablesService},
     definition::{Definition, IndexInfo, IndexState, TableInfo},

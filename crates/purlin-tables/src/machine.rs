@@ -76,6 +76,8 @@ pub(crate) enum Question<'a> {
     Validate(#[serde(borrow)] Checks<'a>),
     Changes(Changes),
     Verify,
+    /// See `changes::start_after`. Release 0.1.2 lacks it.
+    StartAfter(u32, u64),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -87,6 +89,7 @@ pub(crate) enum Answer {
     Valid(bool),
     Changes(ChangePage),
     Differences(Vec<String>),
+    Start(Option<(u64, bool)>),
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
@@ -181,6 +184,9 @@ pub(crate) fn answer(rows: &Rows, question: &Question<'_>) -> Result<Answer, Rej
             Answer::Valid(checks.first_failure(rows, &schemas).is_none())
         }
         Question::Changes(request) => Answer::Changes(request.read(rows)?),
+        Question::StartAfter(table, refused) => {
+            Answer::Start(changes::start_after(rows, &Schema::read(rows, *table)?, *refused))
+        }
         Question::Verify => Answer::Differences(verify::differences(rows)),
     })
 }

@@ -66,7 +66,14 @@ impl<R> Table<R> {
 
     /// Returns the id, or 0 if a recovery has lost the table. No table has that id.
     pub(crate) fn id(&self) -> u32 {
-        if self.is_lost.load(Ordering::Relaxed) { 0 } else { self.schema.id }
+        if self.is_lost() { 0 } else { self.schema.id }
+    }
+
+    /// Whether a request has found that a recovery has lost the table. For Purlin's own crates.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        self.is_lost.load(Ordering::Relaxed)
     }
 
     pub(crate) fn with_type<T>(&self) -> Table<T> {

@@ -64,8 +64,26 @@ impl<R: Codec> Table<R> {
 
 #[doc(hidden)]
 impl Table<Json> {
-    /// Searches for the least revision above `refused` from which a watch can start. For Purlin's own crates.
-    pub async fn oldest_after(&self, mut refused: u64) -> Result<u64, TableError> {
+    /// Returns the least revision above `refused` from which a watch can start. For Purlin's own crates.
+    pub async fn oldest_after(&self, refused: u64) -> Result<u64, TableError> {
+        Ok(self.start_after(refused).await?.0)
+    }
+
+    /// As [`Table::oldest_after`], and whether changes were dropped. Otherwise a recovery has skipped the revisions.
+    #[purlin_macros::compiled_once]
+    pub async fn start_after(&self, refused: u64) -> Result<(u64, bool), TableError> {
+        let question = Question::StartAfter(self.id(), refused);
+        let ask = || Box::pin(self.group.ask(&question, Freshness::LATEST));
+        if let Ok(Answer::Start(Some(start))) = ask().await {
+            return Ok(start);
+        }
+        // The failure may have been brief, and the search is wrong after a recovery.
+        let found = self.search_start(refused).await?;
+        Ok(if let Ok(Answer::Start(Some(start))) = ask().await { start } else { (found, true) })
+    }
+
+    /// Works with members of release 0.1.2.
+    async fn search_start(&self, mut refused: u64) -> Result<u64, TableError> {
         // A watch can always start at the table's last change.
         let mut accepted = self.info().await?.revision;
         if accepted <= refused {

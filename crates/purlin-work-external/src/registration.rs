@@ -49,7 +49,7 @@ pub(crate) async fn serve(
             }
         });
     }
-    let stored = BTreeSet::new();
+    let (stored, mut recoveries) = (BTreeSet::new(), work.recoveries());
     let mut registration = Registration { work, runners, stored, has_refusal: false, kinds };
     let register = async {
         loop {
@@ -59,7 +59,11 @@ pub(crate) async fn serve(
             });
             registration.work.alarms().set(ALARM, "", text);
             match passed {
-                Ok(()) if !registration.has_refusal => break,
+                Ok(()) if !registration.has_refusal => match recoveries.changed().await {
+                    // The store may have lost entries.
+                    Ok(()) => registration.stored.clear(),
+                    Err(_) => break,
+                },
                 Ok(()) => sleep(REFUSED_RETRY_DELAY).await,
                 Err(_) => sleep(RETRY_DELAY).await,
             }

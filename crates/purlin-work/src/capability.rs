@@ -163,7 +163,7 @@ impl Capability for WorkCapability {
         if let Some(group) = &service.group {
             group.serve(&service.tasks)?;
             group.raise_after_recovery::<crate::store::WorkMachine>(
-                crate::store::WorkMachine::raise_tokens,
+                crate::store::WorkMachine::raise,
             );
         }
         if starts_now {

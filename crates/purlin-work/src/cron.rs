@@ -22,7 +22,7 @@ const CHANGE_TRIES: usize = 20;
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct Cron {
-    name: String,
+    pub(crate) name: String,
     expression: String,
     zone: String,
     missed: Missed,
@@ -103,6 +103,7 @@ impl Work {
 
     /// Removes a cron entry, if it exists. Its enqueued jobs remain.
     pub async fn remove_cron(&self, name: &str) -> Result<(), WorkError> {
+        self.forget_cron(name);
         self.execute(Command::RemoveCron { name: name.into() }).await.map(drop)
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 use purlin_core::watch;
 use purlin_work_engine::{
     Action, Command, Duties, Query, QueryResult, Reply, RunnerId, Selection, Timers,
@@ -31,10 +31,46 @@ const STANDBY_CHECKS_MAX: usize = 600;
 
 pub(crate) async fn run(work: Work) {
     let archiver_idle = watch::Sender::new(false);
-    join(follow(&work, &archiver_idle), retain(&work, &archiver_idle)).await;
+    join3(
+        follow(&work, &archiver_idle),
+        retain(&work, &archiver_idle),
+        Box::pin(declare_again(&work)),
+    )
+    .await;
+}
+
+/// After each recovery, stores what this node stores at its start. The store may have lost it.
+async fn declare_again(work: &Work) {
+    let (mut recoveries, mut failures) =
+        (work.recoveries(), FailureLog::new("register jobs after a recovery"));
+    while recoveries.changed().await.is_ok() {
+        while !failures.check(work.register_again().await.and(configure(work).await)).await {}
+    }
 }
 
 impl Work {
+    /// Changes before a recovery may lose writes of the store. For Purlin's own crates.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn recoveries(&self) -> watch::Receiver<u64> {
+        self.inner.recoveries.subscribe()
+    }
+
+    /// Never returns.
+    #[cfg(feature = "replicated")]
+    pub(crate) async fn follow_recoveries(
+        self,
+        announced: std::sync::Arc<std::sync::atomic::AtomicU64>,
+    ) {
+        loop {
+            let count = announced.load(std::sync::atomic::Ordering::Relaxed);
+            self.inner
+                .recoveries
+                .send_if_modified(|known| std::mem::replace(known, count) != count);
+            sleep(STANDBY_INTERVAL).await;
+        }
+    }
+
     /// Delays a periodic poll while the store is distant, this node has neither a session nor an
     /// archive, and `is_needed` returns false. The store's members fire timers and move jobs.
     pub(crate) async fn stand_by(&self, is_needed: impl Fn() -> bool) {

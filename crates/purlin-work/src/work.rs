@@ -135,6 +135,8 @@ pub(crate) struct Inner {
     pub(crate) status: watch::Sender<Status>,
     /// Whether polling the store keeps a connection of a large cluster open. Unset means never.
     pub(crate) is_distant: std::sync::OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
+    /// Changes before a recovery may lose writes of the store.
+    pub(crate) recoveries: watch::Sender<u64>,
     /// The continuous time after which no handler may be polled.
     pub(crate) must_stop_at_ms: AtomicU64,
     pub(crate) stopped: CancellationToken,
@@ -196,6 +198,7 @@ impl Work {
             failing_since: Mutex::default(),
             status: watch::Sender::new(Status::default()),
             is_distant: std::sync::OnceLock::new(),
+            recoveries: watch::Sender::new(0),
             must_stop_at_ms: AtomicU64::new(0),
             stopped: CancellationToken::new(),
             clock,

@@ -136,9 +136,35 @@ impl Work {
         let refusal = self.inner.status.borrow().refusal.clone();
         refusal.map_or(Ok(()), Err)?;
         for entry in cron {
+            Box::pin(self.put_cron(entry.clone())).await?;
+            self.forget_cron(&entry.name);
+            self.inner.worker.lock().cron.push(entry);
+        }
+        Ok(())
+    }
+
+    /// Offers this node's kinds again, and stores those of its workers' cron entries that are missing.
+    #[purlin_macros::compiled_once]
+    pub(crate) async fn register_again(&self) -> Result<(), WorkError> {
+        // This fails until the store has been recovered.
+        let stored = self.cron_entries().await?;
+        let mut missing = {
+            let mut all = self.inner.worker.lock();
+            if !all.handlers.is_empty() {
+                self.offer(&mut all);
+            }
+            all.cron.clone()
+        };
+        missing.retain(|entry| stored.iter().all(|it| it.name != entry.name));
+        for entry in missing {
             Box::pin(self.put_cron(entry)).await?;
         }
         Ok(())
+    }
+
+    /// Keeps [`Work::register_again`] from storing an entry that the program no longer wants.
+    pub(crate) fn forget_cron(&self, name: &str) {
+        self.inner.worker.lock().cron.retain(|it| it.name != name);
     }
 
     /// Stops claiming the jobs of `kind` on this node. Running tries continue. For Purlin's own crates.

@@ -98,17 +98,20 @@ pub(super) async fn answer(
         return Ok((wire::encode(&page), 0));
     };
     let after = last.as_ref().map_or(0, |(position, _)| *position);
+    let mut follow = scope.follow(Query::all(), after);
+    let is_lost = match follow.check().await {
+        Err(EventError::HistoryChanged { .. }) => true,
+        checked => checked.map(|()| false).map_err(failed)?,
+    };
     // The event may have been deleted here, but it cannot have another id.
     if let Some((_, id)) = last.filter(|(_, id)| !id.is_empty())
-        && (scope.info().await.map_err(failed)?.head < after
-            || scope.event_at(after).await.map_err(failed)?.is_some_and(|it| it.id() != id))
+        && (is_lost || scope.event_at(after).await.map_err(failed)?.is_some_and(|it| it.id() != id))
     {
         return Err(CellError::Invalid(format!(
             "the copy of {name} has an event at position {after} that its source lacks: the source was \
-             restored, so begin a new copy with `purlin cells export events:{name} --copied-as NAME`"
+             restored or recovered, so begin a new copy with `purlin cells export events:{name} --copied-as NAME`"
         )));
     }
-    let mut follow = scope.follow(Query::all(), after);
     for event in
         timeout(limits.wait, follow.next_page()).await.unwrap_or(Ok(Vec::new())).map_err(failed)?
     {
@@ -122,8 +125,8 @@ pub(super) async fn answer(
     }
     let sent = page.last().map_or(after, |it| it.position);
     let next = scope.read(Query::all()).after(sent).limit(1).await.map_err(failed)?;
-    let behind =
-        if next.events.is_empty() { 0 } else { scope.info().await.map_err(failed)?.head - sent };
+    let head = if next.events.is_empty() { sent } else { scope.info().await.map_err(failed)?.head };
+    let behind = scope.distance(sent, head).await.map_err(failed)?;
     Ok((wire::encode(&page), behind))
 }
 
@@ -156,6 +159,11 @@ impl Sink {
 
     pub(super) async fn apply(&mut self, body: &[u8]) -> Result<(), CellError> {
         let page: Vec<Carried> = wire::decode(body)?;
+        // A recovery may have shortened the copy since the request, so that the page would leave a hole.
+        let stored = Some(Box::pin(self.read_last()).await.map_err(failed)?);
+        if std::mem::replace(&mut self.last, stored) != self.last {
+            return Ok(());
+        }
         let Some(last) = page.last().map(|it| (it.position, it.id.clone())) else { return Ok(()) };
         let events = page.into_iter().map(Carried::into_event).collect();
         self.store.scope(&self.mirror).map_err(failed)?.import(events).await.map_err(failed)?;

@@ -43,9 +43,16 @@ const SET_ASIDE: &str = "this node belongs to a second founding of the cluster, 
                          groups: move its data directory aside to keep that data, list other members in \
                          cluster.seeds, and start it again";
 
-/// Encodes the request that raises a machine's tokens above the given number. The second part is the
-/// `fn(u64) -> M::Command` that it uses.
-pub(super) type Raise = (Box<dyn Fn(u64) -> Bytes + Send>, Box<dyn Any + Send>);
+/// Encodes the requests that raise a machine's counters above the given number. The second part is the
+/// `fn(u64) -> Vec<M::Command>` that it uses.
+pub(super) type Raise = (Box<dyn Fn(u64) -> Vec<Bytes> + Send>, Box<dyn Any + Send>);
+
+/// Encodes `commands`, after the upgrade to the version that they need.
+fn requests<M: Machine>(commands: &[M::Command]) -> Vec<Bytes> {
+    let upgrade = commands.iter().map(M::since).max().map(|to| Request::Upgrade { to });
+    let commands = commands.iter().map(|command| Hosted::<M>::request(command, None));
+    upgrade.into_iter().chain(commands).map(|request| request.encode()).collect()
+}
 
 /// The catalogue owns the Raft service, so a strong reference would be a cycle.
 pub(super) struct Hooks(pub(super) Weak<Inner>);
@@ -96,8 +103,7 @@ impl Registrar for Hooks {
                 .lock()
                 .get(machine)
                 .map(|(raise, _)| raise(floor))
-                .into_iter()
-                .collect();
+                .unwrap_or_default();
         }
         let then = vec![put(RECOVERED_KEY, &floor.to_string())];
         let mark = Command::Txn { txn: Txn { then, ..Txn::default() } };
@@ -123,10 +129,7 @@ impl Registrar for Hooks {
         let skips = |it: &Coordination| Vec::from_iter(it.sequences().map(skip));
         let state = inner.raft.opened::<Coordination>(group).and_then(|it| it.stale(skips).ok());
         commands.extend(state.into_iter().flat_map(|it| it.value));
-        let commands =
-            commands.iter().map(|command| Hosted::<Coordination>::request(command, None));
-        let upgrade = Request::Upgrade { to: Coordination::VERSION };
-        std::iter::once(upgrade).chain(commands).map(|request| request.encode()).collect()
+        requests::<Coordination>(&commands)
     }
 }
 
@@ -144,18 +147,18 @@ pub(super) fn check_not_set_aside(data: &DataDir) -> Result<(), BoxError> {
 }
 
 impl Catalogue {
-    /// Makes each recovered group with the machine `M` first apply the command that `raise` returns. It
-    /// must raise the machine's fencing tokens above its argument.
-    pub fn raise_after_recovery<M: Machine>(&self, raise: fn(u64) -> M::Command) {
-        let encode = move |floor| Hosted::<M>::request(&raise(floor), None).encode();
+    /// Makes each recovered group with the machine `M` first apply the commands that `raise` returns. Its
+    /// argument is the Unix time in microseconds. They must keep the machine's tokens and ids from repeating.
+    pub fn raise_after_recovery<M: Machine>(&self, raise: fn(u64) -> Vec<M::Command>) {
+        let encode = move |floor| requests::<M>(&raise(floor));
         self.0.raises.lock().insert(M::NAME, (Box::new(encode), Box::new(raise)));
     }
 
-    /// Returns the command that raises the tokens of the machine `M` above `floor`, if it has one.
+    /// Returns the commands that raise the counters of the machine `M` to `floor`, if it has any.
     #[must_use]
-    pub fn raise_to<M: Machine>(&self, floor: u64) -> Option<M::Command> {
+    pub fn raise_to<M: Machine>(&self, floor: u64) -> Option<Vec<M::Command>> {
         let raise =
-            *self.0.raises.lock().get(M::NAME)?.1.downcast_ref::<fn(u64) -> M::Command>()?;
+            *self.0.raises.lock().get(M::NAME)?.1.downcast_ref::<fn(u64) -> Vec<M::Command>>()?;
         Some(raise(floor))
     }
 

@@ -101,12 +101,15 @@ impl<A: Aggregate, E> Dispatch<A, E> {
             return Err(EventError::from(StoreError::Unavailable(text)).into());
         };
         // A panic or a cancellation leaves the cache empty.
-        let cached = cache.take().and_then(|cached| cached.downcast::<Loaded<A>>().ok());
+        let cached = cache.take().and_then(|cached| cached.downcast::<(u64, Loaded<A>)>().ok());
+        // After a loss, other events can bring the stream to the cached version again.
+        let losses = scope.losses();
+        let cached = cached.filter(|it| it.0 == losses);
         let is_cached = cached.is_some();
-        let mut loaded = cached.unwrap_or_default();
-        let result = self.decide_on(&mut loaded, is_cached).await;
-        if !loaded.is_personal && !matches!(result, Err(DecisionError::Store(_))) {
-            *cache = Some(loaded);
+        let mut cached = cached.unwrap_or_else(|| Box::new((losses, Loaded::default())));
+        let result = self.decide_on(&mut cached.1, is_cached).await;
+        if !cached.1.is_personal && !matches!(result, Err(DecisionError::Store(_))) {
+            *cache = Some(cached);
         }
         result
     }

@@ -20,6 +20,7 @@ use crate::{
     limits::EVENTS_MAX,
     machine::encode,
     scope::RECORDS_PER_PAGE,
+    skips::{self, Skips},
     subjects,
     subscription::{DEAD_LETTERS, State},
 };
@@ -49,6 +50,7 @@ enum Step {
     Records { scope: Scope, prefix: String, after: String },
     Events { scope: Scope, after: u64, head: Option<u64> },
     Streams { scope: Scope, after: String },
+    Skips(Scope),
 }
 
 impl Step {
@@ -79,6 +81,7 @@ impl Step {
                     Self::Events { scope: scope.clone(), after: 0, head: None },
                     Self::Streams { scope: scope.clone(), after: String::new() },
                     Self::records(&scope, subjects::PREFIX.to_owned()),
+                    Self::Skips(scope.clone()),
                 ]);
                 let oldest = scope.read(Query::all()).limit(1).await?.events.pop();
                 (steps, oldest.map(|it| (scope, Piece::Origin(it.position, it.id().into()))))
@@ -119,6 +122,12 @@ impl Step {
                 };
                 let piece = Piece::Events(page.events.iter().map(draft).collect());
                 (vec![next], (!page.events.is_empty()).then_some((scope, piece)))
+            }
+            // It is a plain record, so that release 0.1.2 can still restore the backup.
+            Self::Skips(scope) => {
+                let (ranges, mut commit) = (scope.skips().await?.ranges, Commit::default());
+                commit.put(skips::KEY.to_owned(), &Skips { ranges, ..Skips::default() });
+                (Vec::new(), Some((scope, Piece::Records(commit.writes))))
             }
             Self::Streams { scope, after } => {
                 let streams = scope.streams("", &after, EVENTS_MAX).await?;
@@ -167,6 +176,11 @@ async fn write(scope: &Scope, piece: Piece) -> Result<(), EventError> {
             ))),
             _ => Ok(()),
         },
+        Piece::Records(writes) if writes.first().is_some_and(|it| it.0 == skips::KEY) => {
+            let saved =
+                writes[0].1.as_ref().and_then(|it| serde_json::from_slice::<Skips>(it).ok());
+            backend.skip(scope.now_ms() * 1_000, saved.unwrap_or_default().ranges).await
+        }
         Piece::Records(writes) => loop {
             if scope.commit(&keeping_keys(scope, writes.clone()).await?).await? {
                 return Ok(());

@@ -8,9 +8,9 @@ use std::{
 use purlin_consensus::{Rows, disk::Row};
 
 use super::{
-    EVENTS, IDS, Rejection, counter,
+    EVENTS, IDS, Rejection, head,
     index::{self, Head, Positions, Term},
-    key, set_counter,
+    key,
 };
 use crate::{
     Appended, Conflict, Event, Query, StreamInfo,
@@ -25,8 +25,6 @@ use crate::{
     query::Alternative,
 };
 
-/// The counter that holds the greatest position.
-pub(super) const HEAD: u8 = b'p';
 /// The most events that one page examines. Commands wait while it does.
 const EXAMINED_MAX: usize = 2 * EVENTS_MAX;
 /// The number of events after which a page is expected to reach its limit.
@@ -48,7 +46,9 @@ pub(super) fn append(
     now_ms: u64,
 ) -> Result<Appended, Rejection> {
     let bodies = command.bodies().map_err(|error| Rejection::Invalid(error.to_string()))?;
-    let mut facts = Facts { head: counter(rows, HEAD), now_ms, ..Facts::default() };
+    let (before, floor) = head::read(rows);
+    let skips = floor > before && command.events.first().is_some_and(|it| it.position.is_none());
+    let mut facts = Facts { head: if skips { floor } else { before }, now_ms, ..Facts::default() };
     for (at, id) in command.ids(&bodies) {
         facts.stored.extend(find(rows, &id).map(|event| (at, event)));
     }
@@ -58,7 +58,7 @@ pub(super) fn append(
         let head = heads.entry(term).or_insert_with(|| term.head(rows));
         facts.streams.insert(stream, (head.version, head.is_deleted));
     }
-    let reached = facts.head.max(command.floor);
+    let reached = before.max(command.floor);
     let planned = match command.plan(&bodies, facts)? {
         Plan::Repeated(appended) => return Ok(appended),
         Plan::Write(planned) => planned,
@@ -68,6 +68,10 @@ pub(super) fn append(
     {
         if *after > reached {
             return Err(Rejection::Invalid(beyond_head(*after, reached)));
+        } else if head::is_lost(rows, *after, reached) {
+            return Err(Rejection::Invalid(format!(
+                "the condition's position {after} is that of a lost event: read again from the start"
+            )));
         }
         check_condition(rows, query, *after)?;
     }
@@ -93,7 +97,10 @@ pub(super) fn append(
     {
         term.store(rows, head);
     }
-    set_counter(rows, HEAD, reached.max(appended.last));
+    if skips {
+        head::change_skips(rows, |skips| skips.add([(before, floor)]));
+    }
+    head::write(rows, reached.max(appended.last), floor);
     Ok(appended)
 }
 

@@ -10,7 +10,8 @@ use purlin_core::invariants::Violations;
 
 use super::{
     EVENTS, IDS, RECORDS, REVISION, counter,
-    events::{HEAD, body_of},
+    events::body_of,
+    head::HEAD,
     index::{self, HEADS, Head, Term},
 };
 use crate::event::{Stamp, body::Field};

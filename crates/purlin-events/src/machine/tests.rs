@@ -143,3 +143,28 @@ fn format_1_is_written_unchanged() {
     ];
     assert_eq!(all.collect::<Vec<_>>(), expected);
 }
+
+#[test]
+fn a_scope_needs_version_2_only_after_a_raise() {
+    let (mut rows, commands) = (Rows::default(), raise(1, Ranges::new()));
+    append(&mut rows, &[NewEvent::new("Paid", "{}")]);
+    assert!(!EventMachine::wants_upgrade(&rows));
+    apply(&mut rows, &commands[0], 0, true);
+    assert!(EventMachine::wants_upgrade(&rows));
+    assert_eq!(Vec::from_iter(commands.iter().map(EventMachine::since)), [1, 2]);
+}
+
+#[test]
+fn after_a_raise_an_import_keeps_its_position_and_an_append_skips() {
+    let (mut rows, event) = (Rows::default(), NewEvent::new("Paid", "{}"));
+    raise(1, Ranges::new()).iter().for_each(|it| drop(apply(&mut rows, it, 0, true)));
+    let events = vec![Draft { body: event.body().unwrap(), position: Some(3), ..Draft::default() }];
+    events::append(&mut rows, &AppendCommand { events, is_import: true, ..Default::default() }, 0)
+        .unwrap();
+    append(&mut rows, &[event.clone(), event]);
+    let all = read(&rows, &Query::all(), (0, u64::MAX), false, 10);
+    assert_eq!(Vec::from_iter(all.iter().map(Event::position)), [3, 100_000_001, 100_000_002]);
+    let stored = br#"{"at_us":1,"floor":100000000,"ranges":[[3,100000000]]}"#;
+    assert_eq!(rows.get(b"rf/skips").unwrap()[8..], stored[..]);
+    assert_eq!(violations(&rows), [""; 0]);
+}

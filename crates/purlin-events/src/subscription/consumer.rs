@@ -29,6 +29,8 @@ pub struct Consumer {
     pub(super) name: String,
     holder: String,
     progress: Arc<Mutex<Progress>>,
+    /// The definition of [`Scope::subscribe`], with the position of that moment as its start.
+    declared: Option<Arc<Subscription>>,
 }
 
 /// What this consumer has learned and not stored.
@@ -41,6 +43,8 @@ struct Progress {
     turn: usize,
     /// The number in the record [`TOKEN_FLOOR`], and its version.
     floor: (u64, u64),
+    /// The value of [`Scope::losses`] when the subscription was last declared.
+    losses: u64,
 }
 
 /// Events of one lane that this consumer has claimed.
@@ -86,8 +90,14 @@ impl Scope {
             let name = &subscription.name;
             return Err(EventError::Invalid(format!("a projection has the name {name}")));
         }
+        let consumer = Consumer::new(self, subscription.name.clone());
         while !State::define(self, subscription.clone(), Commit::default()).await? {}
-        Ok(Consumer::new(self, subscription.name))
+        let after =
+            Some(State::load(self, &subscription.name, Freshness::Monotonic).await?.position());
+        Ok(Consumer {
+            declared: Some(Arc::new(Subscription { after, ..subscription })),
+            ..consumer
+        })
     }
 
     /// Returns the handle of an existing subscription. The name of a projection gives the subscription
@@ -107,8 +117,15 @@ impl Scope {
 
 impl Consumer {
     pub(crate) fn new(scope: &Scope, name: String) -> Self {
-        let (holder, progress) = (scope.0.runtime.holder.clone(), Arc::default());
-        Self { scope: scope.clone(), name, holder, progress }
+        let progress =
+            Arc::new(Mutex::new(Progress { losses: scope.losses(), ..Progress::default() }));
+        Self {
+            scope: scope.clone(),
+            name,
+            holder: scope.0.runtime.holder.clone(),
+            progress,
+            declared: None,
+        }
     }
 
     /// Returns the name of the subscription.
@@ -205,8 +222,24 @@ impl Consumer {
         }
     }
 
+    /// Creates the subscription again if the scope has lost it. It would otherwise look removed.
+    async fn declare_again(&self) -> Result<(), EventError> {
+        let (scope, losses) = (&self.scope, self.scope.losses());
+        while let Some(declared) = self.declared.as_deref()
+            && State::find(scope, &self.name, Freshness::Latest).await?.is_none()
+        {
+            State::define(scope, declared.clone(), Commit::default()).await?;
+        }
+        *self.progress.lock() = Progress { losses, ..Progress::default() };
+        Ok(())
+    }
+
     async fn pass(&self) -> Result<Pass, EventError> {
-        let mut state = State::load(&self.scope, &self.name, Freshness::Monotonic).await?;
+        let state = State::load(&self.scope, &self.name, Freshness::Monotonic).await;
+        if self.progress.lock().losses != self.scope.losses() {
+            return Box::pin(self.declare_again()).await.map(|()| Pass::Again);
+        }
+        let mut state = state?;
         let (count, turn) = (state.lanes.len(), self.progress.lock().turn);
         let (mut idle, mut is_busy) = (Vec::new(), false);
         for at in (0..count).map(|step| (turn + step) % count) {

@@ -250,6 +250,7 @@ impl Consumer {
     async fn describe(&self, state: State) -> Result<SubscriptionStatus, EventError> {
         let head = self.scope.backend().await?.info(Freshness::Monotonic).await?.head;
         let (position, waiting) = self.oldest_waiting(&state, head).await?;
+        let behind = self.scope.distance(position, head).await?;
         let age = |event: Event| self.scope.now_ms().saturating_sub(event.at().as_millis());
         let (is_rebuilding, obstacle) = match self.name.split_once('@') {
             Some((name, generation)) => {
@@ -272,7 +273,7 @@ impl Consumer {
             is_rebuilding,
             query: state.header.definition.query,
             position,
-            behind: head - position,
+            behind,
             lag_ms: waiting.map_or(0, age),
             dead_letters: state.header.dead_letters,
             lanes: state.lanes.into_iter().map(lane).collect(),

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     Acks, BoxFuture, Description, Failure, Feed, Message, Numbering, PROGRESS_EVERY, Placement,
-    Source,
+    Progress, Source,
 };
 
 /// Reads the events of a scope in order, on one node, from the first event.
@@ -110,10 +110,22 @@ impl EventSource {
 
     async fn read(&self, log: &Log) -> Result<Infallible, EventError> {
         let mut follow = self.scope.follow(self.query.clone(), log.next().saturating_sub(1));
-        follow.check().await?;
+        let mut page = follow.check().await.map(|()| Vec::new());
         loop {
-            let events = follow.next_page().await?;
-            log.deliver(events.iter().map(|it| (it.position(), message(it))).collect()).await;
+            let events = match page {
+                // The sinks have events that the scope has lost, and no other event gets their positions.
+                Err(EventError::HistoryChanged { position, .. })
+                    if self.scope.continues_above(position).await? =>
+                {
+                    Vec::new()
+                }
+                page => page?,
+            };
+            // A restore or a copy may store the lost events again.
+            let unread = events.iter().filter(|it| it.position() >= log.next());
+            let messages = Vec::from_iter(unread.map(|it| (it.position(), message(it))));
+            log.deliver(messages).await;
+            page = follow.next_page().await;
         }
     }
 
@@ -122,7 +134,9 @@ impl EventSource {
             // The head would be a lag for ever if the newest events do not match.
             let after = log.next().saturating_sub(1);
             let page = self.scope.read(self.query.clone()).after(after).backward().limit(1).await?;
-            log.report(page.events.first().map_or(after, Event::position) + 1);
+            let last = page.events.first().map_or(after, Event::position);
+            let lag = self.scope.distance(log.next().saturating_sub(1), last).await?;
+            log.partition.progress(Progress::new().end(last + 1).lag(lag));
             sleep(PROGRESS_EVERY).await;
         }
     }

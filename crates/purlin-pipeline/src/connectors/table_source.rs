@@ -176,8 +176,11 @@ async fn read(table: &Table<Json>, log: &Log) -> Result<Infallible, TableError> 
         log.deliver(messages).await;
         match result {
             Some(Err(TableError::Gap(after))) => {
-                let kept = table.oldest_after(after).await?;
-                log.lose_until(kept + 1, DROPPED);
+                let (kept, has_dropped) = table.start_after(after).await?;
+                match has_dropped {
+                    true => log.lose_until(kept + 1, DROPPED),
+                    false => log.pass_until(kept + 1),
+                }
                 watch = table.watch(kept);
             }
             Some(Err(error)) => return Err(error),

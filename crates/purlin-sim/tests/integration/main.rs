@@ -14,6 +14,7 @@ mod full_disks;
 mod guards;
 mod history;
 mod job_service;
+mod lost_writes;
 mod network;
 mod nodes;
 mod overlay;

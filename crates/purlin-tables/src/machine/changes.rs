@@ -79,21 +79,34 @@ impl Changes {
     }
 }
 
+/// Returns the first revision from `refused` on at which a watch can start, and whether changes before it were
+/// dropped. Returns `None` for a revision beyond the head.
+pub(super) fn start_after(rows: &Rows, schema: &Schema, refused: u64) -> Option<(u64, bool)> {
+    let State { revision: head, trimmed, .. } = State::read(rows);
+    let kept = refused.max(trimmed.min(schema.revision)).max(schema.created);
+    let is_skipped = kept < head && kept != trimmed && was_skipped(rows, kept, head);
+    let start = if is_skipped { next_change(rows, kept).map_or(head, |it| it - 1) } else { kept };
+    (refused <= head).then_some((start, kept > refused))
+}
+
 /// Whether a raise has skipped `revision`. A reader that has it has seen changes that are now lost.
 fn was_skipped(rows: &Rows, revision: u64, head: u64) -> bool {
-    let mut segments = rest_of(rows, &numbered(CHANGES, revision, &[]), 1);
-    let next = segments.next().map_or(head, |(_, segment)| {
-        // A raise can be in the middle of a segment.
-        let mut rest = &segment[..];
-        let mut revisions = std::iter::from_fn(|| {
-            let ((.., row), later) =
-                postcard::take_from_bytes::<(u32, ChangeKind, &[u8])>(rest).ok()?;
-            rest = later;
-            Some(Header::split(row).0.revision)
-        });
-        revisions.find(|it| *it >= revision).unwrap_or(head)
-    });
+    let next = next_change(rows, revision).unwrap_or(head);
     next - revision > SKIPPED_MIN && Schema::all(rows).iter().all(|it| it.created != revision)
+}
+
+/// Returns the revision of the first stored change from `revision` on.
+fn next_change(rows: &Rows, revision: u64) -> Option<u64> {
+    let (_, segment) = rest_of(rows, &numbered(CHANGES, revision, &[]), 1).next()?;
+    // A raise can be in the middle of a segment.
+    let mut rest = &segment[..];
+    let mut revisions = std::iter::from_fn(|| {
+        let ((.., row), later) =
+            postcard::take_from_bytes::<(u32, ChangeKind, &[u8])>(rest).ok()?;
+        rest = later;
+        Some(Header::split(row).0.revision)
+    });
+    revisions.find(|it| *it >= revision)
 }
 
 impl Machine<'_> {

@@ -65,7 +65,7 @@ impl DiskMachine for TableMachine {
 /// Makes a recovered group skip the revisions that its lost logs may have issued.
 pub(crate) fn raise_after_recovery(manager: &GroupManager) {
     manager.raise_after_recovery::<OnDisk<TableMachine>>(|floor| {
-        encode(&Command::Raise(floor)).into()
+        vec![encode(&Command::Raise(floor)).into()]
     });
 }
 

@@ -67,7 +67,19 @@ impl Command {
     /// It loads an empty backup page, which changes only the counter and which every release applies.
     #[must_use]
     pub fn raise_tokens(token: u64) -> Self {
-        let header = Header { last_token: token.saturating_sub(TOKEN_MARGIN), ..Header::default() };
+        Self::raise(token, 0)
+    }
+
+    /// As [`Command::raise_tokens`], also for the ids of new jobs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn raise_tokens_and_ids(floor: u64) -> Self {
+        Self::raise(floor, floor)
+    }
+
+    fn raise(token: u64, last_id: JobId) -> Self {
+        let header =
+            Header { last_id, last_token: token.saturating_sub(TOKEN_MARGIN), ..Header::default() };
         Self::LoadBackup { page: Page { header, ..Page::default() }.encoded().into() }
     }
 

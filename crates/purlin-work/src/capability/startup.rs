@@ -97,7 +97,10 @@ impl Startup {
             let (of, own) = (Arc::clone(manager), group.clone());
             self.work.inner.is_distant.get_or_init(|| Box::new(move || of.is_distant(&own)));
             let maintenance = Arc::clone(manager).maintain(group, self.record.clone());
-            return Ok((Box::new(store), Some(Box::pin(maintenance))));
+            let recoveries = self.work.unowned().follow_recoveries(manager.announced_recoveries());
+            let tasks =
+                async move { _ = futures_util::future::join(maintenance, recoveries).await };
+            return Ok((Box::new(store), Some(Box::pin(tasks))));
         }
         #[cfg(feature = "postgres")]
         if let Some(url) = &self.files.postgres_url {

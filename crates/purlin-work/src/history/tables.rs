@@ -10,13 +10,13 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use purlin_core::Fnv1a;
 use purlin_tables::{
-    Definition, IndexState, Json, Query, Table, TableError, Tables, Transaction, limits::TTL_MAX,
+    Definition, IndexState, Json, Query, Reopened, Table, TableError, Tables, Transaction,
+    limits::TTL_MAX,
 };
 use purlin_work_engine::{JobId, JobRecord, JobState};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use tokio::sync::OnceCell;
 
 use super::{Field, History, Moved, Rows};
 use crate::store::{StoreError, StoreFuture};
@@ -54,7 +54,7 @@ struct Stored<'a> {
 struct TableRows {
     tables: Tables,
     definition: Definition,
-    table: OnceCell<Table<Json>>,
+    table: Reopened<Table<Json>>,
     /// The first fields of the indexes that are known to be built.
     ready: Mutex<Vec<String>>,
     is_mover: Box<dyn Fn() -> bool + Send + Sync>,
@@ -72,14 +72,14 @@ impl History {
         let fields = columns.chain(indexed.iter().map(|path| Field::Argument(path)));
         let definition = Definition::new(TABLE, ["id"]).index(["key", "state", "id"]);
         let definition = fields.fold(definition, |it, field| it.index([&*name(field), "id"]));
-        let (table, ready) = (OnceCell::new(), Mutex::default());
+        let (table, ready) = (Reopened::new(Table::is_lost), Mutex::default());
         Self::new(TableRows { tables, definition, table, ready, is_mover }, keep, indexed)
     }
 }
 
 impl TableRows {
     async fn table(&self) -> Result<&Table<Json>> {
-        self.table.get_or_try_init(|| Box::pin(self.tables.create(&self.definition))).await
+        self.table.cell().get_or_try_init(|| Box::pin(self.tables.create(&self.definition))).await
     }
 
     async fn is_ready(&self, field: &String) -> Result<bool> {

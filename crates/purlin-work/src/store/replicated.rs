@@ -174,11 +174,11 @@ pub struct WorkMachine {
 }
 
 impl WorkMachine {
-    /// Returns the entry after which all fencing tokens exceed `floor`, a Unix time in microseconds.
-    pub(crate) fn raise_tokens(floor: u64) -> <Self as Machine>::Command {
-        let batch = format::encode(&[Command::raise_tokens(floor)])
+    /// Returns the entries after which all fencing tokens and job ids exceed `floor`, a Unix time in microseconds.
+    pub(crate) fn raise(floor: u64) -> Vec<<Self as Machine>::Command> {
+        let batch = format::encode(&[Command::raise_tokens_and_ids(floor)])
             .expect("one small command fits a batch");
-        (format::FIRST_VERSION, floor / 1_000, batch.into())
+        vec![(format::FIRST_VERSION, floor / 1_000, batch.into())]
     }
 
     /// Returns the time of a batch.

@@ -32,7 +32,10 @@ fn a_restore_brings_back_events_keys_and_subscriptions() {
         assert_eq!(new.sandbox.expect_exit(0, export), old.sandbox.expect_exit(0, export));
     }
     assert_eq!(subscribe(&new.sandbox, "--name mailer --count 1"), json!([3]));
-    assert_eq!(new.sandbox.json("eventstore append a Sent --expect 2")["position"], 4);
+    // The old cluster may have assigned any number of further positions.
+    let position = new.sandbox.json("eventstore append a Sent --expect 2")["position"].clone();
+    assert!(position.as_u64() > Some(100_000_000), "{position}");
+    assert_eq!(subscribe(&new.sandbox, "--name mailer --count 1"), json!([position]));
 }
 
 #[test]

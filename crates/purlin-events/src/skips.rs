@@ -1,0 +1,134 @@
+//! The positions that a scope skips after a recovery or a restore, because lost events may have had them.
+//!
+//! Readers, sinks and workflows keep positions outside the scope, and would take a new event at an old
+//! position for one that they have handled. Only an append that assigns positions skips any. An import
+//! brings its own, so a copy in another cell or a restore can still fill the range.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{EventError, Scope, backend::Freshness, limits::POSITION_MAX};
+
+/// The record that holds [`Skips`] as JSON.
+pub(crate) const KEY: &str = "f/skips";
+/// The least number of skipped positions. It applies to a scope that is ahead of the clock.
+pub(crate) const SKIPPED_MIN: u64 = 100_000_000;
+/// The clock of positions starts on 2026-01-01, and nears [`POSITION_MAX`] in 2065.
+const CLOCK_START_SECS: u64 = 1_767_225_600;
+const POSITIONS_PER_SEC: u64 = 100_000;
+/// The oldest range is dropped beyond this number. Its readers then get no notice of lost events.
+const RANGES_MAX: usize = 64;
+
+/// The head before a skip, and the last skipped position.
+pub(crate) type Ranges = BTreeSet<(u64, u64)>;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Skips {
+    /// The Unix time of the last recovery or restore, in microseconds.
+    pub(crate) at_us: u64,
+    /// All positions that are assigned from then on are greater.
+    pub(crate) floor: u64,
+    pub(crate) ranges: Ranges,
+}
+
+impl Skips {
+    /// Raises the floor above all positions that the scope can have reached at `at_us`. It depends on the
+    /// time, so that two restores of one backup differ. A repeated call changes nothing.
+    pub(crate) fn raise(&mut self, head: u64, at_us: u64) {
+        if std::mem::replace(&mut self.at_us, at_us) != at_us {
+            let clock =
+                (at_us / 1_000_000 + 1).saturating_sub(CLOCK_START_SECS) * POSITIONS_PER_SEC;
+            // A clock that is far ahead must leave positions for later events.
+            self.floor = clock.min(POSITION_MAX / 8 * 7).max(head.max(self.floor) + SKIPPED_MIN);
+        }
+    }
+
+    pub(crate) fn add(&mut self, ranges: impl IntoIterator<Item = (u64, u64)>) {
+        self.ranges.extend(ranges);
+        while self.ranges.len() > RANGES_MAX {
+            self.ranges.pop_first();
+        }
+    }
+
+    /// If only a lost event can have had `position`, returns the end of its range.
+    pub(crate) fn end_of_lost(&self, position: u64) -> Option<u64> {
+        self.ranges.iter().find(|(head, end)| *head < position && position < *end).map(|it| it.1)
+    }
+
+    fn distance(&self, from: u64, to: u64) -> u64 {
+        let skipped =
+            self.ranges.iter().map(|(head, end)| to.min(*end).saturating_sub(from.max(*head)));
+        skipped.fold(to.saturating_sub(from), u64::saturating_sub)
+    }
+}
+
+impl Scope {
+    #[purlin_macros::compiled_once]
+    pub(crate) async fn skips(&self) -> Result<Skips, EventError> {
+        self.record(KEY, Freshness::Monotonic)
+            .await?
+            .map_or_else(|| Ok(Skips::default()), |it| it.json())
+    }
+
+    /// Reads the skips only if one can lie between the two positions.
+    pub(crate) async fn skips_between(&self, from: u64, to: u64) -> Result<Skips, EventError> {
+        // `from` may lie inside a range.
+        if to.saturating_sub(from) < SKIPPED_MIN / 100 {
+            Ok(Skips::default())
+        } else {
+            self.skips().await
+        }
+    }
+
+    /// Counts the positions after `from` and up to `to`, without the skipped ones.
+    #[doc(hidden)]
+    #[purlin_macros::compiled_once]
+    pub async fn distance(&self, from: u64, to: u64) -> Result<u64, EventError> {
+        Ok(self.skips_between(from, to).await?.distance(from, to))
+    }
+
+    /// Whether all events since the last recovery or restore get positions above `position`.
+    #[doc(hidden)]
+    #[purlin_macros::compiled_once]
+    pub async fn continues_above(&self, position: u64) -> Result<bool, EventError> {
+        Ok(position < self.skips().await?.floor)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const YEAR_2027_US: u64 = 1_798_761_600_000_000;
+
+    fn floor(head: u64, times_us: &[u64]) -> u64 {
+        let mut skips = Skips::default();
+        times_us.iter().for_each(|at_us| skips.raise(head, *at_us));
+        skips.floor
+    }
+
+    #[test]
+    fn a_later_restore_of_one_backup_has_a_higher_floor() {
+        assert_eq!(floor(5, &[YEAR_2027_US + 60_000_000]) - floor(5, &[YEAR_2027_US]), 6_000_000);
+    }
+
+    #[test]
+    fn a_repeated_raise_keeps_the_floor() {
+        assert_eq!(floor(5, &[YEAR_2027_US; 2]), floor(5, &[YEAR_2027_US]));
+    }
+
+    #[test]
+    fn a_wrong_clock_gives_a_usable_floor() {
+        assert_eq!(floor(5, &[1]), 5 + SKIPPED_MIN);
+        assert!(floor(5, &[u64::MAX]) < POSITION_MAX - (1 << 40));
+    }
+
+    #[test]
+    fn a_distance_omits_skipped_positions() {
+        let skips = Skips { ranges: [(10, 1_000)].into(), ..Skips::default() };
+        let distances =
+            [(0, 10), (7, 1_002), (20, 1_002), (1_000, 1_002)].map(|it| skips.distance(it.0, it.1));
+        assert_eq!(distances, [10, 5, 2, 2]);
+    }
+}
