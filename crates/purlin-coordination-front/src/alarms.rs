@@ -255,6 +255,9 @@ impl Voters {
 fn refused_writes(names: &[&str], keeps_coordination: bool) -> String {
     match (keeps_coordination, names) {
         (true, [_]) => "keys, locks, elections and leases refuse writes".to_owned(),
+        (true, [_, _]) => {
+            "keys, locks, elections, leases and 1 more group refuse writes".to_owned()
+        }
         (true, _) => format!(
             "keys, locks, elections, leases and {} more groups refuse writes",
             names.len() - 1

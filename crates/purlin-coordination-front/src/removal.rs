@@ -58,13 +58,21 @@ pub(crate) async fn retire(
     let Some(catalogue) = node.service::<CoordinationCapability>().catalogue() else {
         return remove_from_all(node, name).await;
     };
-    // Each removal of a gateway reaches a gateway, because only gateways run the group `purlin.cells`.
-    if let Some(global) = catalogue.global() {
-        global.retire(name).await.map_err(|error| (error.clone(), error.outcome()))?;
-    }
     // Without a majority of `main` no planner works, and the removal reports that itself.
     let is_marked = catalogue.mark(name, Mark::Removal, REMOVAL_MARK_FOR).await.is_ok();
-    let result = Box::pin(remove_from_all(node, name)).await;
+    let removal = async {
+        // Each removal of a gateway reaches a gateway, because only gateways run the group `purlin.cells`.
+        let has_moved = match catalogue.global() {
+            Some(global) => {
+                global.retire(name).await.map_err(|error| (error.clone(), error.outcome()))?
+            }
+            None => false,
+        };
+        let removed = remove_from_all(node, name).await;
+        removed
+            .map_err(|(error, outcome)| (error, if has_moved { Outcome::Unknown } else { outcome }))
+    };
+    let result = Box::pin(removal).await;
     if is_marked && matches!(result, Err((_, Outcome::NotDone))) {
         drop(catalogue.unmark(name, Mark::Removal).await);
     }
@@ -238,6 +246,8 @@ async fn remove_from_group(
     if let Some(catalogue) = node.service::<CoordinationCapability>().catalogue() {
         let marks = catalogue.known_marks(RETRY_INTERVAL * 10).await;
         available.retain(|it| !marks.contains_key(&(it.clone(), Mark::Stop)));
+        available
+            .retain(|it| staying.contains(it) || !marks.contains_key(&(it.clone(), Mark::Removal)));
     }
     let zones = placement::zones(&view, staying.union(&available));
     let votes = staying.len() < group.voters.len();

@@ -148,7 +148,8 @@ async fn check_once(
         BTreeSet::from_iter(held(&marks, own.copied().filter(|_| is_new).unwrap_or(u64::MAX)));
     stopping.extend(others.iter().cloned());
     stopping.remove(name);
-    let why = match groups.iter().find_map(|group| group.needs(name, &stopping)) {
+    let why = groups.iter().find_map(|group| group.needs(name, &stopping));
+    let why = match why.or_else(|| survey.needs_silent(name)) {
         None => catalogue.global_need(name, &survey).await,
         why => why,
     };

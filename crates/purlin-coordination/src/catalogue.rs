@@ -93,6 +93,7 @@ struct Inner {
     first_voters: usize,
     /// Whether this node has started without a log of `main`.
     is_new: bool,
+    has_new_disk: bool,
     /// Set when `main` is opened, which needs the catalogue as its registrar.
     kv: OnceLock<Kv>,
     copy: watch::Sender<Arc<LocalCopy>>,
@@ -153,6 +154,7 @@ impl Catalogue {
             reserved: host.reserved().copied().collect(),
             first_voters: host.settings().list("raft.voters").len(),
             is_new,
+            has_new_disk: is_new && !copy.exists,
             kv: OnceLock::new(),
             copy: watch::Sender::new(Arc::new(copy)),
             is_copy_unsaved: AtomicBool::new(false),

@@ -25,11 +25,33 @@ const REPLY_WITHIN: Duration = Duration::from_secs(3);
 const HOLDS_WITHIN: Duration = Duration::from_secs(1);
 /// The timeout of the request behind a readiness probe.
 const PROBE_WITHIN: Duration = Duration::from_millis(1_500);
+/// A gateway with a new disk is ready after this many failed reads of the directory, although it may be a
+/// voter. Otherwise no gateway could be replaced while its cell is cut off.
+const FAILED_READS_MAX: u64 = 12;
 const CHANGE_WITHIN: Duration = Duration::from_secs(60);
 
 impl Gateway {
     fn global_replica(&self) -> Option<Replica> {
         self.federation().ok()?.raft.stored_replicas(&[GLOBAL.to_owned()]).remove(GLOBAL)
+    }
+
+    /// Whether the directory or this gateway's log lists it as a voter. A log that is catching up lists former voters.
+    fn is_listed(&self) -> bool {
+        gateway_name(&self.config.name, self.group.node().as_str()).is_ok_and(|me| {
+            self.voters().contains(&me)
+                || self.view.lock().voters.iter().any(|it| it == me.as_str())
+        })
+    }
+
+    /// Opens a log if this gateway has lost that of its vote. Only first voters open one at their start.
+    #[purlin_macros::compiled_once]
+    pub(super) async fn restore_vote(&self) {
+        if self.is_listed()
+            && self.global_replica().is_none()
+            && let Ok(federation) = self.federation()
+        {
+            federation.raft.restore_votes(&[GLOBAL.to_owned()], PROBE_WITHIN).await;
+        }
     }
 
     pub(super) async fn vote(&self) -> (Option<Replica>, bool) {
@@ -139,12 +161,15 @@ impl GlobalGroup for Gateway {
 
     fn lacks_vote(&self) -> BoxFuture<'_, bool> {
         Box::pin(async {
-            let (me, voters) =
-                (gateway_name(&self.config.name, self.group.node().as_str()), self.voters());
             let votes = self.global_replica().is_some_and(|it| it.votes && it.voters.len() == 1);
             // Before the founding no voter has a log, and a cell must not wait for the others.
-            if !self.has_joined() || votes || !me.is_ok_and(|me| voters.contains(&me)) {
+            if !self.has_joined() || votes {
                 return false;
+            } else if !self.is_listed() {
+                let view = self.view.lock();
+                return self.catalogue.has_new_disk()
+                    && view.confirmed_at.is_none()
+                    && view.failed_reads < FAILED_READS_MAX;
             }
             let Ok(federation) = self.federation() else { return true };
             let groups = [GLOBAL.to_owned()];
@@ -161,14 +186,16 @@ impl GlobalGroup for Gateway {
         voters.iter().filter_map(|it| node_of(it, &self.config.name)).collect()
     }
 
-    fn retire<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<(), ManageError>> {
+    fn retire<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<bool, ManageError>> {
         Box::pin(async move {
             // The new voters are made from this list, so a stale or joint one would undo another change.
             let within = REPLY_WITHIN.max(self.config.round_trip_max * 10);
             let is_current = self.read_directory(within).await.is_ok();
             let mut voters = BTreeSet::from_iter(self.voters());
             let name = gateway_name(&self.config.name, node.as_str());
-            let Some(name) = name.ok().filter(|name| voters.contains(name)) else { return Ok(()) };
+            let Some(name) = name.ok().filter(|name| voters.contains(name)) else {
+                return Ok(false);
+            };
             if !is_current {
                 return Err(ManageError::NoQuorum(GLOBAL.to_owned()));
             }
@@ -187,13 +214,17 @@ impl GlobalGroup for Gateway {
             let marks = self.catalogue.known_marks(HOLDS_WITHIN).await;
             let stays = |gateway: &NodeName| {
                 node_of(gateway, &self.config.name)
-                    .is_some_and(|it| !marks.contains_key(&(it, Mark::Removal)))
+                    .is_some_and(|it| marks.keys().all(|(marked, _)| *marked != it))
             };
             let successor =
                 gateways.iter().find(|it| !voters.contains(it.name()) && stays(it.name()));
             voters.insert(successor.ok_or_else(refused)?.name().clone());
             voters.remove(&name);
-            federation.raft.set_members(GLOBAL, &voters, &BTreeSet::new(), CHANGE_WITHIN).await
+            federation
+                .raft
+                .set_members(GLOBAL, &voters, &BTreeSet::new(), CHANGE_WITHIN)
+                .await
+                .map(|()| true)
         })
     }
 }

@@ -36,6 +36,8 @@ pub(crate) struct View {
     pub(crate) homes: BTreeMap<String, Assignment>,
     /// When the last successful read began, on the clock that includes suspensions.
     pub(super) confirmed_at: Option<Instant>,
+    /// The periodic reads that have failed since this gateway joined the federation.
+    pub(super) failed_reads: u64,
     /// Whether the directory lists this cluster as this cell.
     pub(crate) is_registered: bool,
     /// Whether this gateway knows that the cell's state is not from old disks, or has ended its epochs.
@@ -94,9 +96,13 @@ impl Gateway {
                 Some(elapsed) => sleep((pause - elapsed).min(RETRY_AFTER / 2)).await,
                 None => {
                     read_at = Some(now);
-                    if self.read_directory(WITHIN).await.is_ok()
-                        && let Err(CellError::Invalid(why)) = self.register().await
-                    {
+                    if self.read_directory(WITHIN).await.is_err() {
+                        let has_joined = self.federation().is_ok();
+                        self.view.lock().failed_reads += u64::from(has_joined);
+                        continue;
+                    }
+                    self.restore_vote().await;
+                    if let Err(CellError::Invalid(why)) = self.register().await {
                         self.note("cell_name", why);
                     }
                 }

@@ -64,6 +64,11 @@ impl Voters {
 }
 
 impl Engine {
+    /// Whether `logs` can elect a leader. While the members change, they need a majority of both sets.
+    pub(crate) fn can_elect(&self, logs: &BTreeSet<u64>) -> bool {
+        Voters::of(self).is_majority(logs)
+    }
+
     /// Checks that the member policy allows `name` to do `action`.
     pub(crate) fn authorize(&self, name: &NodeName, action: Action<'_>) -> Result<(), Denial> {
         self.0.rpc.rpc().authorizer().check(name, action)

@@ -81,7 +81,8 @@ impl Engine {
 
     /// Returns how long a committed entry has been unapplied, if that is `OVERDUE_AFTER` or more.
     pub(crate) fn overdue(&self) -> Option<Duration> {
-        self.0.progress.overdue(Instant::now())
+        // A removed member receives no further entries.
+        if self.is_removed() { self.hung() } else { self.0.progress.overdue(Instant::now()) }
     }
 
     /// As [`Engine::overdue`], for the entries in this member's log. A member that waits for a

@@ -108,6 +108,7 @@ fn refusal_reason(
     reported: &BTreeMap<NodeName, Option<Identity>>,
     voters: usize,
     votes: impl Fn(u64) -> bool,
+    can_elect: impl Fn(&BTreeSet<u64>) -> bool,
 ) -> Option<String> {
     // Ignore logs of an earlier epoch. An interrupted recovery on this node has excluded them.
     let counts = |reported: &Identity| reported.epoch.recoveries >= local.epoch.recoveries;
@@ -119,8 +120,8 @@ fn refusal_reason(
     }
     let reachable: BTreeSet<u64> =
         reported.values().map(|reported| reported.id).chain([local.id]).collect();
-    let reachable = reachable.into_iter().filter(|log| votes(*log)).count();
-    (reachable * 2 > voters).then(|| {
+    can_elect(&reachable).then(|| {
+        let reachable = reachable.iter().filter(|log| votes(**log)).count();
         format!(
             "{reachable} of {voters} voters of group {group} are reachable with their logs and \
              can elect a leader"
@@ -234,7 +235,9 @@ impl Raft {
         }
         let local = engine.identity(engine.id());
         let votes = |log| engine.votes(log);
-        if let Some(why) = refusal_reason(name, &local, &reported, voters.len(), votes) {
+        if let Some(why) = refusal_reason(name, &local, &reported, voters.len(), votes, |logs| {
+            engine.can_elect(logs)
+        }) {
             return Err(ManageError::Refused(why));
         }
         // A recovery excludes the other copies, so this one must have no unknown damage.
@@ -316,7 +319,14 @@ mod tests {
     fn refusal_for(local: Identity, others: &[Identity]) -> Option<String> {
         let name = |log: &Identity| NodeName::parse(&format!("n{}", log.id)).unwrap();
         let reported = others.iter().map(|log| (name(log), Some(*log))).collect();
-        refusal_reason("main", &local, &reported, 3, |log| log <= 3)
+        refusal_reason(
+            "main",
+            &local,
+            &reported,
+            3,
+            |log| log <= 3,
+            |logs| logs.range(..=3).count() >= 2,
+        )
     }
 
     #[test]

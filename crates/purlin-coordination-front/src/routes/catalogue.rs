@@ -330,12 +330,12 @@ fn describe<'a>(step: &'a Step, survey: &Survey) -> (&'static str, Option<&'a No
             );
             for other in &step.damaged {
                 let last = survey.replicas[other][&step.group].last.map_or(0, |(_, index)| index);
-                text += &match other == node {
-                    true => "; this copy is damaged, and no voter has an intact one".to_owned(),
-                    false => format!(
-                        "; the damaged copy on {other} ends at entry {last}, and is discarded"
-                    ),
-                };
+                text += &format!(
+                    "; the damaged copy on {other} ends at entry {last}, and is discarded"
+                );
+            }
+            if step.keeps_damage {
+                text += "; this copy is damaged, and no voter has an intact one";
             }
             if step.group == MAIN {
                 text += ", and each sequence skips 1,000,000 numbers";

@@ -119,7 +119,7 @@ impl Catalogue {
                 && let Some(node) = dead(&hosts)
             {
                 match global.retire(node).await {
-                    Ok(()) => tracing::info!(%node, "the autopilot has moved a global vote"),
+                    Ok(_) => tracing::info!(%node, "the autopilot has moved a global vote"),
                     Err(error) => tracing::debug!(%node, %error, "cannot move a global vote"),
                 }
             }
@@ -189,6 +189,13 @@ impl Catalogue {
         let raft = &self.0.raft;
         let moved = async {
             raft.confirm_majority(&group, 2 * PAUSE).await?;
+            // A new learner that does not run the store would block the change of the voters.
+            if let Some(now) = raft.status_of(&group).filter(|it| it.voters != voters) {
+                let present = &learners & &(&now.voters | &now.learners);
+                if present != learners {
+                    raft.set_members(&group, &voters, &present, MOVE_WITHIN).await?;
+                }
+            }
             raft.set_members(&group, &voters, &learners, MOVE_WITHIN).await
         };
         match Box::pin(moved).await {
@@ -270,6 +277,9 @@ impl Catalogue {
             return Ok(());
         }
         self.confirm(&group, &now.voters, &mut hosts).await?;
+        if group == MAIN {
+            Box::pin(self.prefer_complete(&now.voters, &mut hosts)).await;
+        }
         let Some(after) = next_voters(&hosts, &now, size, is_pinned) else { return Ok(()) };
         tracing::info!(group, before = ?now.voters, ?after, "the autopilot changes the voters of a group");
         self.want(copy, &group, Some(Wanted { size, step: [now.voters, after] })).await
@@ -300,6 +310,23 @@ impl Catalogue {
             }
         }
         Ok(())
+    }
+
+    /// Leaves only the candidates that can also vote in the groups that follow `main`, if there are any.
+    async fn prefer_complete(&self, voters: &Names, hosts: &mut Hosts) {
+        for group in self.0.raft.names() {
+            let candidates = hosts
+                .iter_mut()
+                .filter(|(node, it)| it.state == HostState::Available && !voters.contains(*node));
+            let mut candidates = Vec::from_iter(candidates);
+            if candidates.len() > 1 && self.owner(&group) == Some(GroupMembers::Main) {
+                let eligible = self.0.raft.eligible_for(&group).await;
+                if candidates.iter().any(|it| eligible.contains(it.0)) {
+                    candidates.retain(|it| !eligible.contains(it.0));
+                    candidates.into_iter().for_each(|it| it.1.state = HostState::Resting);
+                }
+            }
+        }
     }
 
     async fn continue_move(

@@ -39,14 +39,20 @@ pub trait GlobalGroup: Send + Sync {
     /// Lists the nodes of this cell that vote in the group. Empty unless this gateway is the active one.
     fn cell_voters(&self) -> Names;
 
-    /// Gives the vote of `node`, if it has one, to another gateway of this cell.
-    fn retire<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<(), ManageError>>;
+    /// Gives the vote of `node` to another gateway of this cell. Returns whether it had one.
+    fn retire<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<bool, ManageError>>;
 }
 
 impl Catalogue {
     /// Registers this node's gateway. Only the first call counts.
     pub fn set_global(&self, gateway: Weak<dyn GlobalGroup>) {
         self.0.global.get_or_init(|| gateway);
+    }
+
+    /// Whether this node has started without a copy of the catalogue, as with a new disk.
+    #[must_use]
+    pub fn has_new_disk(&self) -> bool {
+        self.0.has_new_disk
     }
 
     /// Returns this node's gateway, if it is one.

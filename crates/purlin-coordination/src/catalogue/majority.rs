@@ -22,7 +22,7 @@ pub struct Majority {
     voters: Vec<Vec<(NodeName, bool)>>,
     /// Whether any node runs the group. A user's program may open it only on demand.
     is_open: bool,
-    /// The nodes whose log has entries.
+    /// The nodes whose log has entries, and the voters that did not reply.
     copies: BTreeSet<NodeName>,
 }
 
@@ -48,7 +48,7 @@ impl Survey {
             let newest =
                 newest(&replicas).map(|(_, replica)| replica).filter(|it| !it.voters.is_empty());
             let is_open = replicas.values().any(|it| it.is_open);
-            let voters = match (newest, self.records.get(group)) {
+            let voters: Vec<Vec<(NodeName, bool)>> = match (newest, self.records.get(group)) {
                 (Some(it), _) => {
                     let counts = |(node, _, is_current): &(NodeName, u64, bool)| {
                         (node.clone(), votes(node) && (*is_current || !it.leads))
@@ -70,11 +70,28 @@ impl Survey {
             let copies = replicas
                 .iter()
                 .filter(|(_, it)| (it.last.is_some() || !is_open) && !it.is_excluded);
-            let copies = copies.map(|(node, _)| (*node).clone()).collect();
+            let silent = voters
+                .iter()
+                .flatten()
+                .map(|it| &it.0)
+                .filter(|it| !self.replicas.contains_key(*it));
+            let copies = copies.map(|(node, _)| *node).chain(silent).cloned().collect();
             let has_leader = newest.is_some_and(|it| it.leads);
             all.push(Majority { group: group.to_owned(), has_leader, voters, is_open, copies });
         }
         all
+    }
+
+    /// Explains why `node` must keep running, if it did not reply and may have the only copy of a group.
+    #[must_use]
+    pub fn needs_silent(&self, node: &NodeName) -> Option<String> {
+        let has_copy = |group: &str| self.replicas.values().any(|it| it.contains_key(group));
+        let mut records = self.records.iter().filter(|_| !self.replicas.contains_key(node));
+        let (group, _) =
+            records.find(|(group, it)| it.voters.contains_key(node) && !has_copy(group))?;
+        Some(format!(
+            "{node} does not reply, and no node that replies has a copy of its group {group}"
+        ))
     }
 }
 

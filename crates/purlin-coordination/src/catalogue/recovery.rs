@@ -23,8 +23,10 @@ pub struct Step {
     pub voters: BTreeSet<NodeName>,
     /// The nodes that discard their logs, and then receive the recovered one.
     pub discarding: BTreeSet<NodeName>,
-    /// The nodes whose damaged copies count as lost. Or else the chosen node, if its copy is damaged.
+    /// The nodes whose damaged copies count as lost.
     pub damaged: BTreeSet<NodeName>,
+    /// Whether the chosen copy is damaged, because no voter has an intact one.
+    pub keeps_damage: bool,
 }
 
 /// Where a group continues.
@@ -59,9 +61,11 @@ fn recoveries(steps: &[&Step]) -> BTreeMap<NodeName, Recoveries> {
     let mut all = BTreeMap::<_, Recoveries>::new();
     for step in steps {
         if let Some(node) = step.remedy.new_voter() {
+            let mut damaged = step.damaged.clone();
+            damaged.extend(step.keeps_damage.then(|| node.clone()));
             all.entry(node.clone())
                 .or_default()
-                .push((step.group.clone(), RecoveryPart::Continue(step.damaged.clone())));
+                .push((step.group.clone(), RecoveryPart::Continue(damaged)));
         }
     }
     all
@@ -99,7 +103,7 @@ impl Survey {
 
     fn step(&self, group: &str, replicas: &BTreeMap<&NodeName, &Replica>) -> Option<Step> {
         let (newest, record) = (newest(replicas), self.records.get(group));
-        let (mut damaged, kept) = without_damaged(replicas);
+        let (damaged, kept) = without_damaged(replicas);
         let sets: Vec<Vec<(&NodeName, u64)>> =
             match (newest.filter(|(_, it)| !it.voters.is_empty()), record) {
                 (Some((_, it)), _) => it
@@ -141,7 +145,7 @@ impl Survey {
                 None => Remedy::Abandon,
             },
         };
-        damaged.extend(kept.filter(|(_, it)| it.is_damaged).map(|(node, _)| node.clone()));
+        let keeps_damage = kept.is_some_and(|(_, it)| it.is_damaged);
         let discards = |node: &NodeName, it: &Replica| match &remedy {
             Remedy::Copy(kept, _) => node != kept && it.last.is_some(),
             Remedy::Working(_) | Remedy::Empty(_) => it.is_excluded,
@@ -153,7 +157,7 @@ impl Survey {
             .map(|(node, _)| (*node).clone());
         let (discarding, voters) =
             (discarding.collect(), sets.last()?.iter().map(|(node, _)| (*node).clone()).collect());
-        Some(Step { group: group.to_owned(), remedy, voters, discarding, damaged })
+        Some(Step { group: group.to_owned(), remedy, voters, discarding, damaged, keeps_damage })
     }
 }
 

@@ -109,6 +109,13 @@ fn a_voter_may_stop_only_if_a_majority_remains() {
 }
 
 #[test]
+fn a_voter_that_misses_the_survey_is_needed_unless_a_majority_replies() {
+    assert!(needs(&survey(vec![(1, voter(1, 9))]), 2, &[]).is_some());
+    assert!(survey(vec![]).needs_silent(&node(2)).is_some());
+    assert_eq!(survey(vec![]).needs_silent(&node(4)), None);
+}
+
+#[test]
 fn a_voter_with_a_new_disk_does_not_count() {
     let wiped = survey(vec![(1, leader(1)), (2, voter(2, 9)), (3, blank())]);
     assert!(needs(&wiped, 2, &[]).unwrap().contains("bring back n3"));

@@ -3,7 +3,7 @@
 //! | this node's log | the group's leader | result |
 //! |---|---|---|
 //! | is the recorded one | replies, and the log has caught up since the start | ready |
-//! | is the recorded one | does not reply | ready: another node cannot help it |
+//! | is the recorded one | does not reply for 3 s | ready: another node cannot help it |
 //! | is another, or missing | replies, or may be elected | not ready |
 //! | is another, or missing | can never be elected | ready, and the group is reported as lost |
 //!
@@ -18,12 +18,14 @@ use std::{
 use purlin_consensus::node::{Replica, VoteState};
 use purlin_core::{NodeName, sabotage};
 use purlin_host::Alarm;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::{Catalogue, MAIN, growth::Growth, label};
 
 /// How long a leader has to reply, and a log to catch up, in one round.
 const CHECK_WITHIN: Duration = Duration::from_secs(1);
+/// How long an intact log waits for a leader before the node is ready without one. It covers an election.
+const LEADER_WITHIN: Duration = Duration::from_secs(3);
 /// How long a readiness probe waits for the check that is under way.
 const PROBE_WAIT: Duration = Duration::from_millis(1_500);
 
@@ -49,6 +51,8 @@ pub(super) struct VoteChecks {
     /// Once `main` has answered: this node's log of it, or `None` if it was no member.
     main: Option<Option<u64>>,
     growth: Growth,
+    /// Since when each group with an intact log has had no leader to compare that log with.
+    waiting_since: BTreeMap<String, Instant>,
     /// The number of openers when all votes were settled for the first time.
     settled_with: Option<usize>,
 }
@@ -154,6 +158,8 @@ impl Catalogue {
                 .filter(|(group, it)| it.votes && is_replaced(group))
                 .map(|(group, _)| group.clone()),
         );
+        let (asked_at, mut waiting_since) =
+            (Instant::now(), std::mem::take(&mut checks.waiting_since));
         let states = raft.restore_votes(&groups, CHECK_WITHIN).await;
         let (mut votes, mut leaderless, mut outdated) =
             (Votes { is_checked: true, ..Votes::default() }, Vec::new(), Vec::new());
@@ -172,7 +178,13 @@ impl Catalogue {
                 VoteState::NoMember if is_intact => {}
                 VoteState::NoMember => outdated.push(group),
                 VoteState::Restored if is_intact => {}
-                VoteState::Unknown if is_intact && group != MAIN && raft.is_open(&group) => {}
+                VoteState::Unknown if is_intact && group != MAIN && raft.is_open(&group) => {
+                    let since = waiting_since.remove(&group).unwrap_or(asked_at);
+                    if since.elapsed() < LEADER_WITHIN {
+                        checks.waiting_since.insert(group.clone(), since);
+                        votes.behind.push(group);
+                    }
+                }
                 _ if is_intact => votes.behind.push(group),
                 VoteState::Unknown => leaderless.push(group),
                 VoteState::Restored | VoteState::CatchingUp => votes.missing.push(group),

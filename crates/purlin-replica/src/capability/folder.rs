@@ -7,17 +7,17 @@ use std::{io, path::Path};
 use purlin_host::DataDir;
 
 const CREATED: &str = "created";
-/// A node writes this file once it has met another member, which has a copy of each set.
+/// Lists the other members, which have a copy of each set.
 const MEMBERS_FILE: &str = "members";
 
-/// Fails if `dir` has lost all its files, and this node has always been alone.
+/// Fails if `dir` has lost all its files, and this node was alone when it stopped.
 pub(super) fn check(data: &DataDir, dir: &Path) -> Result<(), String> {
     let (disk, marker) = (data.disk(), dir.with_extension(CREATED));
     let exists = |path: &Path| disk.open(path, false).is_ok();
     let has_files = disk.list(dir).is_ok_and(|names| names.iter().any(|it| it != "lost+found"));
     match (exists(&marker), has_files) {
         (true, true) => return Ok(()),
-        (true, false) if !exists(&data.path().join(MEMBERS_FILE)) => {
+        (true, false) if data.read(MEMBERS_FILE).ok().flatten().is_none_or(|it| it.is_empty()) => {
             return Err(format!(
                 "{} is missing or empty: put it back, or delete {} to continue without its data",
                 dir.display(),
@@ -61,6 +61,8 @@ mod tests {
         fs::remove_file(root.path().join("crdt.created")).unwrap();
         remove();
         fs::write(root.path().join(MEMBERS_FILE), "").unwrap();
+        check(&data, &dir).unwrap_err();
+        fs::write(root.path().join(MEMBERS_FILE), "n2 127.0.0.1:7400\n").unwrap();
         check(&data, &dir).unwrap();
     }
 }

@@ -112,6 +112,8 @@ static JOIN_LOCK: Mutex<()> = Mutex::new(());
 impl TokenStore {
     pub(super) fn start(node: Node) -> Self {
         if let Err(error) = node.access_records() {
+            // The log's own advice follows the cause. To continue without lost changes could undo a revocation.
+            let error = error.split("; ").next().unwrap_or_default();
             tracing::error!(error, "cannot load the issued tokens, so this node refuses them");
             let text = format!(
                 "this node refuses issued tokens, because it cannot load them ({error}): stop it \

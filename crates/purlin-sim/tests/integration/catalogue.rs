@@ -211,7 +211,7 @@ fn names(text: &str) -> BTreeSet<NodeName> {
     text.split_whitespace().map(|name| name.parse().unwrap()).collect()
 }
 
-fn with_spares(spares: &[&str]) -> World {
+pub(crate) fn with_spares(spares: &[&str]) -> World {
     let mut world = cluster(|node| node);
     for name in spares {
         world.start_with(name, |node| node.raft_voters(NAMES)).unwrap();
@@ -299,7 +299,7 @@ fn a_new_group_forms_although_its_first_founder_loses_its_disk_after_asking_for_
     world.on("a", send).unwrap().unwrap();
 }
 
-async fn recover(node: Node) {
+pub(crate) async fn recover(node: Node) {
     let catalogue = catalogue(&node);
     let failures = catalogue.recover(&catalogue.complete_survey().await.recovery()).await;
     assert!(failures.is_empty(), "{failures:?}");
@@ -512,4 +512,72 @@ fn the_autopilot_keeps_its_settings_while_it_is_off() {
         (catalogue.autopilot(), catalogue.last_autopilot() == Some(on))
     };
     assert_eq!(cluster(|node| node).on("a", switch).unwrap(), (None, true));
+}
+
+/// Starts `name` with tables of its own, and then creates a table on the voters.
+fn add_node_without_tables(world: &mut World, name: &str) {
+    world.start_with(name, |node| node.raft_voters(NAMES).set("tables.store", "embedded")).unwrap();
+    let create =
+        async |node: Node| drop(node.tables().create(&Definition::new("t", ["id"])).await.unwrap());
+    world.run_for(secs(5)).unwrap().on("a", create).unwrap();
+}
+
+#[test]
+fn a_group_follows_the_voters_of_main_although_a_learner_does_not_run_it() {
+    let mut world = with_spares(&["d"]);
+    add_node_without_tables(&mut world, "e");
+    set_main(&mut world, "a b d", "e");
+    assert_eq!(later_voters(&mut world, "purlin.tables"), names("a b d"));
+}
+
+#[test]
+fn the_autopilot_prefers_a_node_that_runs_all_stores() {
+    let mut world = with_spares(&["e"]);
+    add_node_without_tables(&mut world, "d");
+    let switch_on = async |node: Node| {
+        let autopilot = Autopilot { dead_after: secs(2), groups: BTreeSet::new() };
+        catalogue(&node).set_autopilot(Some(&autopilot)).await.unwrap();
+    };
+    world.on("a", switch_on).unwrap();
+    assert_eq!(later_voters(world.crash("c"), "purlin.tables"), names("a b e"));
+}
+
+#[test]
+fn a_group_that_has_lost_its_majority_in_a_change_of_voters_is_recovered() {
+    let mut world = World::builder(1).latency(ms(20), ms(20)).build();
+    for name in NAMES {
+        world.start_with(name, |node| node.raft_voters(["a", "b"])).unwrap();
+    }
+    world.run_for(secs(8)).unwrap().spawn("a", async |node| {
+        drop(node.raft().unwrap().set_members("main", &names("a b c"), &names(""), secs(5)).await);
+    });
+    let status = |world: &World, name| {
+        world.at(name, |it| it.raft().unwrap().status_of("main")).flatten().unwrap()
+    };
+    let (lost, survivor) =
+        if status(&world, "a").leader.unwrap().as_str() == "a" { ("a", "b") } else { ("b", "a") };
+    assert!((0..1_000).any(|_| status(world.run_for(ms(5)).unwrap(), survivor).is_joint));
+    world.crash(lost).run_for(secs(10)).unwrap().on(survivor, recover).unwrap();
+    world.on(survivor, async |node| node.kv().unwrap().put("k", "").await).unwrap().unwrap();
+}
+
+#[test]
+fn a_restarted_voter_waits_briefly_for_the_leader_of_each_group() {
+    let mut world = with_spares(&["d", "e"]);
+    let open = async |node: Node| {
+        drop(node.raft().unwrap().group::<InMemory<false>>("own", &names("d e")).await.unwrap())
+    };
+    ["d", "e"].into_iter().for_each(|name| world.on(name, open).unwrap());
+    world
+        .run_for(secs(5))
+        .unwrap()
+        .crash("d")
+        .crash("e")
+        .restart("d")
+        .unwrap()
+        .on("d", open)
+        .unwrap();
+    let is_ready = async |node: Node| catalogue(&node).unready_reason().await.is_none();
+    assert!(!world.run_for(secs(1)).unwrap().on("d", is_ready).unwrap());
+    assert!(world.run_for(secs(5)).unwrap().on("d", is_ready).unwrap());
 }

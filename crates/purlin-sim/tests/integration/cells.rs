@@ -415,6 +415,20 @@ fn the_removal_of_a_gateway_gives_its_global_vote_to_another_of_its_cell() {
 }
 
 #[test]
+fn a_later_global_voter_with_an_empty_disk_regains_its_vote() {
+    let mut world = federation(&["a1", "a2", "a3"]);
+    let retire =
+        async |node: Node| catalogue(&node).global().unwrap().retire(&"a1".parse().unwrap()).await;
+    world.run_for(secs(5)).unwrap().on("a2", retire).unwrap().unwrap();
+    for host in ["a2", "a3"] {
+        world.run_for(secs(5)).unwrap().crash(host).lose_disk(host).restart(host).unwrap();
+        wait(&mut world, secs(25));
+    }
+    world.crash("c1").run_for(secs(20)).unwrap();
+    on(&mut world, "b1", async |node| node.cells().set_home("t", "b").await);
+}
+
+#[test]
 fn the_autopilot_gives_the_global_vote_of_a_dead_gateway_to_another_of_its_cell() {
     let mut world = federation(&["a1", "a2", "a3"]);
     let switch_on = async |node: Node| {

@@ -74,7 +74,7 @@ pub enum OpenError {
     /// discard everything after the corruption instead, truncate the file there manually.
     #[error(
         "{path} is damaged at byte {offset}: record {expected} is corrupt but the later record \
-         {next} is intact; restore the file, or remove the directory to start without it"
+         {next} is intact; restore the file, or remove the directory if other nodes have its data"
     )]
     Damaged {
         /// The segment.
