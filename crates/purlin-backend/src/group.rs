@@ -90,6 +90,13 @@ impl GroupManager {
         self.catalogue.announced_recoveries()
     }
 
+    /// See `Catalogue::last_recovery`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_recovery(&self) -> Option<u64> {
+        self.catalogue.last_recovery()
+    }
+
     /// Lets other members start `tasks`, and read whether they have started. The manager must live as
     /// long as the node.
     ///
@@ -175,7 +182,11 @@ impl GroupManager {
         let unavailable = |error: KvError| StoreError::Unavailable(error.to_string());
         loop {
             match self.kv.get(&key).await.map_err(unavailable)?.entry {
-                Some(entry) => return Ok(entry.value == SPREAD),
+                // A node without a log does not follow the catalogue, and may have missed a recovery.
+                Some(entry) if entry.value == SPREAD => {
+                    return self.catalogue.read_now().await.map(|()| true).map_err(unavailable);
+                }
+                Some(_) => return Ok(false),
                 None if !proposes => return Ok(false),
                 None => match self.kv.put_if(&key, SPREAD, 0).await {
                     Ok(_) | Err(KvError::Conflict { .. }) => {}

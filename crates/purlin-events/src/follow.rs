@@ -154,6 +154,10 @@ impl Follow {
                 continue;
             }
             self.leave_lost_range(page.position).await?;
+            // A recovery has lost the events that woke this follower, so they would wake it again at once.
+            if self.is_live && page.position == self.position {
+                tokio::time::sleep(RETRY_DELAY / 2).await;
+            }
             if let Some(last) = page.events.last() {
                 self.anchor = (last.position(), Some(last.id().into_owned()));
             }

@@ -1,7 +1,14 @@
 //! The back end in a Raft group.
 
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
+
 use bytes::Bytes;
-use purlin_backend::{GroupClient, Merging, POLL_TIMEOUT, REQUEST_TIMEOUT, StoreError};
+use purlin_backend::{
+    GroupClient, GroupManager, Merging, POLL_TIMEOUT, REQUEST_TIMEOUT, StoreError,
+};
 use purlin_consensus::CommandError;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
@@ -16,7 +23,12 @@ use crate::{
 };
 
 /// One scope's group.
-pub(crate) struct Replicated(pub(crate) GroupClient<EventMachine>);
+pub(crate) struct Replicated {
+    pub(crate) client: GroupClient<EventMachine>,
+    manager: Arc<GroupManager>,
+    /// Set before this node's first append.
+    is_raised: AtomicBool,
+}
 
 impl Merging for EventMachine {
     fn merge(commands: Vec<Bytes>) -> Vec<u8> {
@@ -29,8 +41,22 @@ impl Merging for EventMachine {
 }
 
 impl Replicated {
+    pub(crate) fn new(client: GroupClient<EventMachine>, manager: &Arc<GroupManager>) -> Self {
+        Self { client, manager: Arc::clone(manager), is_raised: false.into() }
+    }
+
+    /// A recovery of `main` may have lost a whole scope with the name of this empty one.
+    async fn raise_if_empty(&self) -> Result<(), EventError> {
+        if let Some(at_us) = self.manager.last_recovery()
+            && self.info(Freshness::Latest).await?.head == 0
+        {
+            self.skip(at_us, Ranges::new()).await?;
+        }
+        Ok(())
+    }
+
     async fn execute<T: DeserializeOwned>(&self, command: Command) -> Result<T, EventError> {
-        let reply = self.0.execute(encode(&command)).await?;
+        let reply = self.client.execute(encode(&command)).await?;
         let reply: Result<T, Rejection> = postcard::from_bytes(&reply)
             .map_err(|why| StoreError::Unknown(format!("cannot decode the reply: {why}")))?;
         Ok(reply?)
@@ -40,8 +66,10 @@ impl Replicated {
         let waits = matches!(question, Question::Info(Some(_)));
         let within = if waits { POLL_TIMEOUT } else { REQUEST_TIMEOUT };
         Ok(match age {
-            Freshness::Latest => self.0.read(&encode(&question)).await?,
-            Freshness::Monotonic => self.0.poll(&encode(&question), self.0.seen(), within).await?,
+            Freshness::Latest => self.client.read(&encode(&question)).await?,
+            Freshness::Monotonic => {
+                self.client.poll(&encode(&question), self.client.seen(), within).await?
+            }
         })
     }
 
@@ -81,13 +109,13 @@ impl Backend for Replicated {
             let deadline = Instant::now() + REQUEST_TIMEOUT;
             for command in raise(at_us, earlier) {
                 while let Err(error) =
-                    Box::pin(self.0.group().command(&command, REQUEST_TIMEOUT)).await
+                    Box::pin(self.client.group().command(&command, REQUEST_TIMEOUT)).await
                 {
                     match error {
                         _ if Instant::now() < deadline => sleep(REQUEST_TIMEOUT / 100).await,
                         CommandError::TooNew { .. } => {
                             tracing::warn!(
-                                group = self.0.group().name(),
+                                group = self.client.group().name(),
                                 "a member is down or runs release 0.1.2, so new events may reuse positions"
                             );
                             break;
@@ -101,7 +129,13 @@ impl Backend for Replicated {
     }
 
     fn append(&self, command: AppendCommand) -> Answer<'_, Appended> {
-        Box::pin(self.execute(Command::Append(command)))
+        Box::pin(async {
+            if !self.is_raised.load(Ordering::Relaxed) {
+                Box::pin(self.raise_if_empty()).await?;
+                self.is_raised.store(true, Ordering::Relaxed);
+            }
+            self.execute(Command::Append(command)).await
+        })
     }
 
     fn read<'a>(&'a self, request: &'a ReadRequest, age: Freshness) -> Answer<'a, RawPage> {

@@ -12,8 +12,9 @@ use crate::{EventError, Scope, backend::Freshness, limits::POSITION_MAX};
 
 /// The record that holds [`Skips`] as JSON.
 pub(crate) const KEY: &str = "f/skips";
-/// The least number of skipped positions. It applies to a scope that is ahead of the clock.
-pub(crate) const SKIPPED_MIN: u64 = 100_000_000;
+/// The least number of skipped positions, and that for a scope which is ahead of the clock.
+pub(crate) const SKIPPED_MIN: u64 = 2_000_000;
+const SKIPPED_IF_AHEAD: u64 = 100_000_000;
 /// The clock of positions starts on 2026-01-01, and nears [`POSITION_MAX`] in 2065.
 const CLOCK_START_SECS: u64 = 1_767_225_600;
 const POSITIONS_PER_SEC: u64 = 100_000;
@@ -40,7 +41,10 @@ impl Skips {
             let clock =
                 (at_us / 1_000_000 + 1).saturating_sub(CLOCK_START_SECS) * POSITIONS_PER_SEC;
             // A clock that is far ahead must leave positions for later events.
-            self.floor = clock.min(POSITION_MAX / 8 * 7).max(head.max(self.floor) + SKIPPED_MIN);
+            let (clock, reached) = (clock.min(POSITION_MAX / 8 * 7), head.max(self.floor));
+            // A floor far ahead of the clock would be above that of the next restore.
+            self.floor =
+                clock.max(reached + if clock > reached { SKIPPED_MIN } else { SKIPPED_IF_AHEAD });
         }
     }
 
@@ -74,7 +78,7 @@ impl Scope {
     /// Reads the skips only if one can lie between the two positions.
     pub(crate) async fn skips_between(&self, from: u64, to: u64) -> Result<Skips, EventError> {
         // `from` may lie inside a range.
-        if to.saturating_sub(from) < SKIPPED_MIN / 100 {
+        if to.saturating_sub(from) < SKIPPED_MIN / 2 {
             Ok(Skips::default())
         } else {
             self.skips().await
@@ -114,13 +118,19 @@ mod tests {
     }
 
     #[test]
+    fn a_second_raise_stays_with_the_clock() {
+        let later = YEAR_2027_US + 30_000_000;
+        assert_eq!(floor(5, &[YEAR_2027_US, later]), floor(5, &[later]));
+    }
+
+    #[test]
     fn a_repeated_raise_keeps_the_floor() {
         assert_eq!(floor(5, &[YEAR_2027_US; 2]), floor(5, &[YEAR_2027_US]));
     }
 
     #[test]
     fn a_wrong_clock_gives_a_usable_floor() {
-        assert_eq!(floor(5, &[1]), 5 + SKIPPED_MIN);
+        assert_eq!(floor(5, &[1]), 5 + SKIPPED_IF_AHEAD);
         assert!(floor(5, &[u64::MAX]) < POSITION_MAX - (1 << 40));
     }
 

@@ -181,11 +181,11 @@ impl EventStore {
                 {
                     let (client, sender) = GroupClient::new(group);
                     self.0.runtime.tasks.add(Box::pin(sender));
-                    return Ok((Box::new(Replicated(client)), Box::pin(async {})));
+                    return Ok((Box::new(Replicated::new(client, manager)), Box::pin(async {})));
                 }
                 let (client, [sender, maintenance]) = manager.open_instance(name, record).await?;
                 self.0.runtime.tasks.add(sender);
-                Ok((Box::new(Replicated(client)), maintenance))
+                Ok((Box::new(Replicated::new(client, manager)), maintenance))
             }
             #[cfg(feature = "postgres")]
             Source::Postgres(pool) => {

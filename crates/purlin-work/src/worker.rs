@@ -148,6 +148,8 @@ impl Work {
     pub(crate) async fn register_again(&self) -> Result<(), WorkError> {
         // This fails until the store has been recovered.
         let stored = self.cron_entries().await?;
+        let adopting = Vec::from_iter(self.kinds().into_iter().filter(Kind::changes_new_jobs));
+        Box::pin(self.adopt_early_jobs(&adopting)).await?;
         let mut missing = {
             let mut all = self.inner.worker.lock();
             if !all.handlers.is_empty() {

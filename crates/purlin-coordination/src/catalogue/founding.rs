@@ -162,14 +162,17 @@ impl Catalogue {
         Some(raise(floor))
     }
 
+    /// Returns the floor of the last recovery of `main` in this node's copy.
+    #[must_use]
+    pub fn last_recovery(&self) -> Option<u64> {
+        Some(self.copy().lost_revisions()?.end)
+    }
+
     /// Returns the floor of the last recovery of `main`, if `group` has no record. `main` is asked only if
     /// this node's copy suggests that, or if this node uses the group for the first time.
     #[purlin_macros::compiled_once]
     pub async fn floor_of_new(&self, group: &str, is_first_use: bool) -> Option<u64> {
-        let floor = || {
-            let copy = self.copy();
-            Some(copy.lost_revisions().filter(|_| !copy.groups.contains_key(group))?.end)
-        };
+        let floor = || self.last_recovery().filter(|_| !self.has_record(group));
         (is_first_use || floor().is_some()).then_some(())?;
         tokio::time::timeout(CHECK_EVERY, self.read_now()).await.ok()?.ok()?;
         floor()

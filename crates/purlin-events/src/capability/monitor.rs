@@ -159,7 +159,7 @@ pub(super) async fn add_facts(store: &EventStore, facts: &mut Facts) {
     let mut found = EventFacts::default();
     let damage = |scope: &Scope| {
         let backend: &Replicated = (scope.0.backend.get()? as &dyn Any).downcast_ref()?;
-        Some(shortened(&format!("{scope:?} is damaged: {}", backend.0.damage()?)))
+        Some(shortened(&format!("{scope:?} is damaged: {}", backend.client.damage()?)))
     };
     found.errors.extend(scopes.iter().filter_map(damage));
     let is_collector = facts.is_collector();

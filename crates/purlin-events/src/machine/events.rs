@@ -104,6 +104,11 @@ pub(super) fn append(
     Ok(appended)
 }
 
+/// Whether an event lies between the two positions.
+pub(super) fn has_any(rows: &Rows, range: (u64, u64)) -> bool {
+    candidates(rows, &Query::all(), range, false).next().is_some()
+}
+
 fn check_condition(rows: &Rows, query: &Query, after: u64) -> Result<(), Rejection> {
     for (examined, (position, row)) in candidates(rows, query, (after, u64::MAX), false).enumerate()
     {

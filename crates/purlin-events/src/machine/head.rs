@@ -25,7 +25,9 @@ pub(super) fn write(rows: &mut Rows, head: u64, floor: u64) {
 }
 
 /// Applies `Command::Skip`.
-pub(super) fn raise_floor(rows: &mut Rows, at_us: u64, earlier: Ranges) {
+pub(super) fn raise_floor(rows: &mut Rows, at_us: u64, mut earlier: Ranges) {
+    // An earlier restore may have brought back the events that the backup had lost.
+    earlier.retain(|range| range.0 < range.1 && !super::events::has_any(rows, *range));
     let (head, _) = read(rows);
     let skips = change_skips(rows, |skips| {
         skips.raise(head, at_us);

@@ -110,7 +110,7 @@ impl EventSource {
 
     async fn read(&self, log: &Log) -> Result<Infallible, EventError> {
         let mut follow = self.scope.follow(self.query.clone(), log.next().saturating_sub(1));
-        let mut page = follow.check().await.map(|()| Vec::new());
+        let mut page = follow.check().await.map(|()| Vec::<Event>::new());
         loop {
             let events = match page {
                 // The sinks have events that the scope has lost, and no other event gets their positions.

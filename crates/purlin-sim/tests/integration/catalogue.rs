@@ -532,33 +532,33 @@ fn a_group_follows_the_voters_of_main_although_a_learner_does_not_run_it() {
 
 #[test]
 fn the_autopilot_prefers_a_node_that_runs_all_stores() {
-    let mut world = with_spares(&["e"]);
-    add_node_without_tables(&mut world, "d");
+    let mut world = with_spares(&["d"]);
+    add_node_without_tables(&mut world, "e");
     let switch_on = async |node: Node| {
         let autopilot = Autopilot { dead_after: secs(2), groups: BTreeSet::new() };
         catalogue(&node).set_autopilot(Some(&autopilot)).await.unwrap();
     };
     world.on("a", switch_on).unwrap();
-    assert_eq!(later_voters(world.crash("c"), "purlin.tables"), names("a b e"));
+    assert_eq!(later_voters(world.crash("c"), "purlin.tables"), names("a b d"));
 }
 
 #[test]
 fn a_group_that_has_lost_its_majority_in_a_change_of_voters_is_recovered() {
     let mut world = World::builder(1).latency(ms(20), ms(20)).build();
     for name in NAMES {
-        world.start_with(name, |node| node.raft_voters(["a", "b"])).unwrap();
+        world.start_with(name, |node| node.raft_voters(["a"])).unwrap();
     }
     world.run_for(secs(8)).unwrap().spawn("a", async |node| {
         drop(node.raft().unwrap().set_members("main", &names("a b c"), &names(""), secs(5)).await);
     });
-    let status = |world: &World, name| {
-        world.at(name, |it| it.raft().unwrap().status_of("main")).flatten().unwrap()
-    };
-    let (lost, survivor) =
-        if status(&world, "a").leader.unwrap().as_str() == "a" { ("a", "b") } else { ("b", "a") };
-    assert!((0..1_000).any(|_| status(world.run_for(ms(5)).unwrap(), survivor).is_joint));
-    world.crash(lost).run_for(secs(10)).unwrap().on(survivor, recover).unwrap();
-    world.on(survivor, async |node| node.kv().unwrap().put("k", "").await).unwrap().unwrap();
+    let status = |world: &World| world.at("b", |it| it.raft().unwrap().status_of("main")).flatten();
+    assert!(
+        (0..1_000)
+            .any(|_| status(world.run_for(ms(5)).unwrap()).is_some_and(|it| it.voters.len() == 3))
+    );
+    assert!(status(world.crash("a").run_for(secs(10)).unwrap()).unwrap().is_joint);
+    world.on("b", recover).unwrap();
+    world.on("b", async |node| node.kv().unwrap().put("k", "").await).unwrap().unwrap();
 }
 
 #[test]

@@ -114,9 +114,16 @@ fn a_decision_that_has_read_a_lost_event_is_refused() {
 
 #[test]
 fn a_scope_that_was_lost_whole_repeats_no_position() {
-    let mut world = with_spares(&["d"]);
-    recover_on(&mut world, "c", ["a", "b"]);
-    assert!(append(&mut world, "1") > 100_000_000);
+    for placement in ["voters", "spread"] {
+        let mut world = with_spares(&[]);
+        world
+            .start_with("d", move |node| {
+                node.raft_voters(["a", "b", "c"]).set("events.placement", placement)
+            })
+            .unwrap();
+        recover_on(world.run_for(secs(5)).unwrap(), "c", ["a", "b"]);
+        assert!(append(&mut world, "1") > 1_000_000, "{placement}");
+    }
 }
 
 #[test]
@@ -214,9 +221,9 @@ fn a_worker_stores_its_lost_cron_entry_again() {
     );
 }
 
-fn put(world: &mut World, table: &'static str, id: u32) {
+fn put(world: &mut World, id: u32) {
     let put = async move |node: Node| {
-        let table = node.tables().create(&Definition::new(table, ["id"])).await.unwrap();
+        let table = node.tables().create(&Definition::new("t", ["id"])).await.unwrap();
         table.put(&Json::parse(format!(r#"{{"id":{id}}}"#)).unwrap()).await.unwrap();
     };
     world.on("d", put).unwrap();
@@ -225,17 +232,17 @@ fn put(world: &mut World, table: &'static str, id: u32) {
 #[test]
 fn a_new_table_source_reads_the_changes_from_before_a_recovery() {
     let mut world = with_spares(&["d"]);
-    put(&mut world, "t", 1);
-    lose(&mut world, |world| put(world, "t", 2));
-    put(&mut world, "t", 3);
+    put(&mut world, 1);
+    lose(&mut world, |world| put(world, 2));
+    put(&mut world, 3);
     let sink = Received::of_pipeline(&world, |node| TableSource::new(node.tables(), "t"));
-    assert_eq!(sink.later(&mut world), [r#"{"id":1}"#, r#"{"id":3}"#]);
+    let changes = [1, 3].map(|id| format!(r#"{{"change":"put","key":{id},"row":{{"id":{id}}}}}"#));
+    assert_eq!(sink.later(&mut world), changes);
 }
 
 #[test]
 fn a_pipeline_continues_although_the_tables_of_its_ledger_were_lost() {
     let mut world = with_an_event();
-    put(&mut world, "purlin.other", 1);
     let sink = lose(&mut world, |world| {
         Received::of_pipeline(world, |node| EventSource::new(&scope(node)))
     });
