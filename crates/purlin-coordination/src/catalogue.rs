@@ -110,6 +110,8 @@ struct Inner {
     is_set_aside: AtomicBool,
     drain_intents: Arc<AtomicUsize>,
     announced_recoveries: Arc<AtomicU64>,
+    /// Repeats the last announcement to the members that have missed it.
+    announcing: Mutex<Option<Task>>,
     openers: Mutex<Vec<votes::Opener>>,
     shard_size: OnceLock<growth::ShardSize>,
     /// What a recovered group applies first, by the name of its machine.
@@ -122,7 +124,7 @@ struct Inner {
     founded_with_autopilot: AtomicBool,
 }
 
-/// The catalogue's background task. Dropping it stops the task.
+/// A background task of the catalogue. Dropping it stops the task.
 #[derive(Debug)]
 pub(crate) struct Task(AbortHandle);
 
@@ -165,6 +167,7 @@ impl Catalogue {
             is_set_aside: AtomicBool::new(false),
             drain_intents: Arc::default(),
             announced_recoveries: Arc::default(),
+            announcing: Mutex::default(),
             openers: Mutex::default(),
             shard_size: OnceLock::new(),
             raises: Mutex::default(),

@@ -175,9 +175,18 @@ impl Inner {
             return Box::pin(self.replace_next(layout, next)).await;
         }
         let (targets, step) = (self.coordinators(layout, next)?, Some(first));
-        let mark = |token| Batch::mark(Import { step, token, ..Import::default() }, next.count());
+        let mark = |token, revision| {
+            Batch::mark(Import { step, token, revision, ..Import::default() }, next.count())
+        };
         let Some(current) = &layout.current else {
-            return write(&targets, mark(self.removed_token().await?.0), true).await;
+            // A recovery may have lost a store of the same name.
+            let revision = self.catalogue.lost_revisions().await?.map_or(0, |lost| lost.end);
+            return write(
+                &targets,
+                mark(self.removed_token().await?.0.max(revision), revision),
+                true,
+            )
+            .await;
         };
         let reader = |shard| Reader { is_retired: true, ..Reader::new(shard) };
         let mut readers =
@@ -185,7 +194,7 @@ impl Inner {
         while !readers.iter().all(Reader::has_all_keys) {
             copy_round(&mut readers, &targets, step, None).await?;
         }
-        write(&targets, mark(0), true).await?;
+        write(&targets, mark(0, 0), true).await?;
         // The lost successors of a retired shard may have issued higher tokens and revisions.
         let floor = if readers.iter().any(|it| it.is_retired) { self.clock_floor() } else { 0 };
         // A recovery may continue from any replica, and loses the shard if that one lacks the mark.

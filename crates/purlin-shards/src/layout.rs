@@ -194,8 +194,16 @@ impl Layout {
     /// `recovery` and has progress that the recovery has lost. The shards that it had replaced are discarded.
     pub(crate) fn restored_over(&self, main: Option<&Self>, recovery: u64) -> Option<Self> {
         let progress = |it: &Self| (it.current.as_ref().map(|current| current.number), it.attempt);
-        let is_ahead = main
-            .map_or(!self.is_removed, |main| !main.is_removed && progress(main) < progress(self));
+        let is_ahead = main.map_or(!self.is_removed, |main| match main.is_removed {
+            // The store was created again after its removal.
+            true => {
+                !self.is_removed
+                    && self
+                        .generations()
+                        .all(|new| main.generations().all(|old| old.number < new.number))
+            }
+            false => progress(main) < progress(self),
+        });
         let mut restored = Some(self.clone())
             .filter(|_| is_ahead && self.generations().all(|it| it.number < recovery))?;
         let replaced = main.into_iter().flat_map(Self::generations);
@@ -259,6 +267,9 @@ mod tests {
         assert_eq!(open(20).restored_over(None, 1_000), Some(open(20)));
         assert_eq!(open(10).restored_over(Some(&open(20)), 1_000), None);
         assert_eq!(open(1_005).restored_over(None, 1_000), None, "removed after the recovery");
+        let removed = Layout { is_removed: true, ..open(10) };
+        assert_eq!(open(10).restored_over(Some(&removed), 1_000), None);
+        assert!(open(20).restored_over(Some(&removed), 1_000).is_some_and(|it| !it.is_removed));
     }
 
     #[test]

@@ -55,18 +55,25 @@ impl Gateway {
 
     /// Ends the epochs of this cell's tenants, unless a gateway has run since they began.
     async fn end_epochs(&self) -> Result<(), CellError> {
-        let (version, steps) = {
-            let view = self.view.lock();
-            if view.is_continuous {
-                return Ok(());
-            } else if !view.is_registered {
-                return Err(CellError::unavailable("the directory has not been read"));
+        match &*self.view.lock() {
+            view if view.is_continuous => return Ok(()),
+            view if view.is_registered => {}
+            _ => return Err(CellError::unavailable("the directory has not been read")),
+        }
+        let (version, steps) = self.state(|state| {
+            let (view, mut steps) = (self.view.lock(), Vec::new());
+            for (tenant, home) in
+                view.homes.iter().filter(|(_, home)| home.cell == self.config.name)
+            {
+                // Once its epoch is closed, the copy would count as one of the new tenant.
+                let copy = state.progress(tenant);
+                let dropped = home.is_of_removed(copy.epoch).then(|| duty::drop_removed(copy));
+                steps.extend(
+                    dropped.into_iter().chain(duty::end_epoch(home)).map(|it| (tenant.clone(), it)),
+                );
             }
-            let homed = view.homes.iter().filter(|(_, home)| home.cell == self.config.name);
-            let steps = homed
-                .flat_map(|(tenant, home)| duty::end_epoch(home).map(|it| (tenant.clone(), it)));
-            (view.version, steps.collect())
-        };
+            (view.version, steps)
+        })?;
         self.command(Command::Steps(version, steps)).await?;
         self.view.lock().is_continuous = true;
         Ok(())

@@ -51,9 +51,7 @@ pub(crate) fn next(situation: Situation<'_>) -> Option<Duty> {
     let Situation { cell, home, copy, has_data, .. } = situation;
     let last_epoch = copy.epoch.max(copy.closed);
     let Some(home) = home.filter(|home| !home.is_of_removed(last_epoch)) else {
-        // The tenant was removed, so its writes are no loss.
-        let base = Base { epoch: copy.epoch, shared: u64::MAX };
-        return has_data.then_some(Duty::Step(Step::Drop(base)));
+        return has_data.then(|| Duty::Step(drop_removed(copy)));
     };
     if !home.has_copy_in(cell) {
         return has_data.then(|| Duty::Step(Step::Drop(Base::of(copy, home))));
@@ -74,6 +72,11 @@ pub(crate) fn next(situation: Situation<'_>) -> Option<Duty> {
     let (target, phase) = home.change.as_ref()?;
     let (is_home, is_target) = (home.cell == cell, target == cell);
     (is_home || is_target).then(|| of_change(situation, home, *phase, is_target))
+}
+
+/// Drops the copy of a removed tenant. Its writes are no loss.
+pub(crate) fn drop_removed(copy: Progress) -> Step {
+    Step::Drop(Base { epoch: copy.epoch, shared: u64::MAX })
 }
 
 /// Whether the home `cell` can never serve its epoch. An operator must then choose the copy that continues,

@@ -6,13 +6,13 @@ use std::{
     time::Duration,
 };
 
-use purlin_cluster::MemberCallError;
+use purlin_cluster::{MemberCallError, MembersRpc};
 use purlin_consensus::node::{RecoveryPart, Replica};
-use purlin_core::{NodeName, Outcome};
+use purlin_core::{NodeId, NodeName, Outcome};
 use purlin_net::rpc::{CallError, Method, Rejection, ServeError};
 use tokio::time::timeout;
 
-use super::{Catalogue, MAIN, digests, global, record::Record};
+use super::{Catalogue, MAIN, Task, digests, global, record::Record};
 
 /// The transport has fixed grants for all names under `raft.` and `purlin.`.
 pub(crate) const SURVEY_METHOD: &str = "purlin-catalogue.survey";
@@ -24,6 +24,7 @@ const SURVEY: Method<Vec<String>, Report> = Method::new(SURVEY_METHOD);
 /// request only announces a recovery.
 const RECOVER: Method<Recoveries, Failures> = Method::new(RECOVER_METHOD);
 const SURVEY_WITHIN: Duration = Duration::from_secs(2);
+const ANNOUNCE_EVERY: Duration = Duration::from_millis(250);
 const READ_WITHIN: Duration = Duration::from_secs(1);
 const RECOVER_WITHIN: Duration = Duration::from_secs(300);
 
@@ -209,12 +210,23 @@ impl Catalogue {
         survey
     }
 
+    /// Announces a recovery to all members. One that is frozen or cut off gets it when it returns.
     pub(super) async fn announce_recovery(&self) {
-        let (view, none) = (self.0.rpc.cluster().view(), Recoveries::new());
-        let others = view.members.iter().filter(|it| it.is_reachable() && it.id != view.me);
-        let others = others.map(|it| it.name().clone()).collect();
-        self.recover_here(&none).await;
-        self.0.rpc.call_each(others, RECOVER, &none, SURVEY_WITHIN).await;
+        let view = self.0.rpc.cluster().view();
+        let mut unaware =
+            Vec::from_iter(view.members.iter().map(|it| it.id.clone()).filter(|it| *it != view.me));
+        self.recover_here(&Recoveries::new()).await;
+        announce(&self.0.rpc, &mut unaware).await;
+        let weak = Arc::downgrade(&self.0);
+        let repeat = tokio::spawn(async move {
+            while !unaware.is_empty()
+                && let Some(rpc) = weak.upgrade().map(|it| it.rpc.clone())
+            {
+                announce(&rpc, &mut unaware).await;
+                tokio::time::sleep(ANNOUNCE_EVERY).await;
+            }
+        });
+        *self.0.announcing.lock() = Some(Task(repeat.abort_handle()));
     }
 
     async fn recover_here(&self, groups: &Recoveries) -> Failures {
@@ -242,5 +254,18 @@ impl Catalogue {
             let failure = (format!("{node}: {error}"), error.outcome() == Outcome::Unknown);
             groups.iter().map(|(group, _)| (group.clone(), failure.clone())).collect()
         })
+    }
+}
+
+/// Removes from `unaware` the nodes that receive the announcement, have restarted or were forgotten.
+async fn announce(rpc: &MembersRpc, unaware: &mut Vec<NodeId>) {
+    let (view, none) = (rpc.cluster().view(), Recoveries::new());
+    unaware.retain(|id| view.get(&id.name).is_some_and(|it| it.id == *id));
+    let reachable = view.members.iter().filter(|it| it.is_reachable() && unaware.contains(&it.id));
+    let reachable = reachable.map(|it| it.name().clone()).collect();
+    for (node, reply) in rpc.call_each(reachable, RECOVER, &none, SURVEY_WITHIN).await {
+        if matches!(reply, Ok(_) | Err(MemberCallError::Call(CallError::NoMethod(_)))) {
+            unaware.retain(|id| id.name != node);
+        }
     }
 }

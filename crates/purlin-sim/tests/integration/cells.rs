@@ -562,3 +562,15 @@ fn a_failover_that_does_not_wait_for_the_lease_is_detected() {
 fn a_handover_that_does_not_wait_for_the_last_writes_is_detected() {
     assert_detected("cells", "handover-without-draining", "the history is linearizable", 1);
 }
+
+#[test]
+fn a_tenant_that_is_created_again_in_a_stopped_cell_is_empty() {
+    let mut world = federation(&["a1"]);
+    on(&mut world, "a1", async |node| node.cells().set_home("t", "a").await);
+    on(&mut world, "a1", async |node| node.cells().tenant("t").put("old", "1").await);
+    world.run_for(secs(3)).unwrap().crash("b1").run_for(secs(10)).unwrap();
+    on(&mut world, "a1", async |node| node.cells().remove("t").await);
+    world.spawn("a1", async |node| drop(node.cells().set_home("t", "b").await));
+    world.run_for(secs(3)).unwrap().restart("b1").unwrap().run_for(secs(20)).unwrap();
+    assert!(on(&mut world, "b1", async |node| node.cells().tenant("t").get("old").await).is_none());
+}

@@ -250,3 +250,32 @@ fn a_pipeline_continues_although_the_tables_of_its_ledger_were_lost() {
     assert_eq!(sink.later(&mut world), ["1", "2"]);
     world.on("d", async |node| node.pipelines().get("p").audit(None).await).unwrap().unwrap();
 }
+
+#[test]
+fn a_node_that_was_cut_off_during_a_recovery_writes_into_no_other_table() {
+    let create = |name: &'static str| {
+        async move |node: Node| node.tables().create(&Definition::new(name, ["id"])).await.unwrap()
+    };
+    let mut world = with_spares(&["d"]);
+    put(&mut world, 1);
+    let lost = lose(&mut world, |world| {
+        let table = world.on("d", create("lost")).unwrap();
+        world.isolate("d");
+        table
+    });
+    let other = world.on("c", create("other")).unwrap();
+    let write = async move |_| drop(lost.put(&Json::parse(r#"{"id":1}"#).unwrap()).await);
+    world.heal().run_for(secs(20)).unwrap().on("d", write.clone()).unwrap();
+    world.on("d", write).unwrap();
+    assert_eq!(world.on("c", async move |_| other.info().await.unwrap().rows).unwrap(), 0);
+}
+
+#[test]
+fn a_sharded_store_that_was_lost_whole_repeats_no_revision() {
+    let mut world = with_spares(&[]);
+    recover_on(&mut world, "c", ["a", "b"]);
+    let put = async |node: Node| {
+        node.shards().create("s", 1).await.unwrap().put("k", "").await.unwrap().revision
+    };
+    assert!(world.on("c", put).unwrap() > 1 << 50);
+}
