@@ -78,6 +78,12 @@ fn no_reader_or_sink_skips_an_event_after_a_recovery_or_a_restore() {
 }
 
 #[test]
+fn a_voter_that_crashes_at_the_start_of_a_restore_rejoins() {
+    let findings = simulate(16, "312:restore:578 223:crash:550 2713:crash:885").findings;
+    assert!(!findings.iter().any(|it| it.has((Violation::Outage, ""))), "{findings:?}");
+}
+
+#[test]
 fn a_node_that_is_ready_before_it_votes_is_detected() {
     let control = Runner { is_ready_early: true, ..Runner::default() };
     // With these choices the operator does not drain, so only readiness protects the votes.

@@ -90,11 +90,10 @@ impl GroupManager {
         self.catalogue.announced_recoveries()
     }
 
-    /// See `Catalogue::last_recovery`.
+    /// See `Catalogue::last_loss`.
     #[doc(hidden)]
-    #[must_use]
-    pub fn last_recovery(&self) -> Option<u64> {
-        self.catalogue.last_recovery()
+    pub async fn last_loss(&self) -> Option<u64> {
+        self.catalogue.last_loss().await
     }
 
     /// Lets other members start `tasks`, and read whether they have started. The manager must live as
@@ -182,11 +181,7 @@ impl GroupManager {
         let unavailable = |error: KvError| StoreError::Unavailable(error.to_string());
         loop {
             match self.kv.get(&key).await.map_err(unavailable)?.entry {
-                // A node without a log does not follow the catalogue, and may have missed a recovery.
-                Some(entry) if entry.value == SPREAD => {
-                    return self.catalogue.read_now().await.map(|()| true).map_err(unavailable);
-                }
-                Some(_) => return Ok(false),
+                Some(entry) => return Ok(entry.value == SPREAD),
                 None if !proposes => return Ok(false),
                 None => match self.kv.put_if(&key, SPREAD, 0).await {
                     Ok(_) | Err(KvError::Conflict { .. }) => {}

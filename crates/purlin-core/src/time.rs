@@ -103,13 +103,13 @@ impl WallTime {
         self.0
     }
 
-    /// Returns the target of a restored counter: `gap` above `last`, but not beyond this time in
-    /// microseconds if that is above `last`. A recovery relies on counters that are not ahead of that time.
+    /// Returns the target of a restored counter: this time in microseconds, or `gap` above a `last` that is
+    /// beyond it. Counters grow more slowly than that time, so it is above those of all earlier restores too.
     #[doc(hidden)]
     #[must_use]
     pub fn counter_after_gap(self, last: u64, gap: u64) -> u64 {
         let now = self.0.saturating_mul(1_000);
-        last.saturating_add(gap).min(if last < now { now } else { u64::MAX })
+        if last < now { now } else { last.saturating_add(gap) }
     }
 }
 

@@ -45,10 +45,10 @@ impl Replicated {
         Self { client, manager: Arc::clone(manager), is_raised: false.into() }
     }
 
-    /// A recovery of `main` may have lost a whole scope with the name of this empty one.
+    /// A recovery or a restore may have lost a whole scope with the name of this empty one.
     async fn raise_if_empty(&self) -> Result<(), EventError> {
-        if let Some(at_us) = self.manager.last_recovery()
-            && self.info(Freshness::Latest).await?.head == 0
+        if self.info(Freshness::Latest).await?.head == 0
+            && let Some(at_us) = self.manager.last_loss().await
         {
             self.skip(at_us, Ranges::new()).await?;
         }
@@ -130,7 +130,7 @@ impl Backend for Replicated {
 
     fn append(&self, command: AppendCommand) -> Answer<'_, Appended> {
         Box::pin(async {
-            if !self.is_raised.load(Ordering::Relaxed) {
+            if !command.is_import && !self.is_raised.load(Ordering::Relaxed) {
                 Box::pin(self.raise_if_empty()).await?;
                 self.is_raised.store(true, Ordering::Relaxed);
             }

@@ -12,12 +12,12 @@ use crate::{EventError, Scope, backend::Freshness, limits::POSITION_MAX};
 
 /// The record that holds [`Skips`] as JSON.
 pub(crate) const KEY: &str = "f/skips";
-/// The least number of skipped positions, and that for a scope which is ahead of the clock.
+/// The least number of skipped positions, and that for a scope which is far ahead of the clock.
 pub(crate) const SKIPPED_MIN: u64 = 2_000_000;
 const SKIPPED_IF_AHEAD: u64 = 100_000_000;
 /// The clock of positions starts on 2026-01-01, and nears [`POSITION_MAX`] in 2065.
-const CLOCK_START_SECS: u64 = 1_767_225_600;
-const POSITIONS_PER_SEC: u64 = 100_000;
+const CLOCK_START_MS: u64 = 1_767_225_600_000;
+const POSITIONS_PER_MS: u64 = 100;
 /// The oldest range is dropped beyond this number. Its readers then get no notice of lost events.
 const RANGES_MAX: usize = 64;
 
@@ -37,15 +37,20 @@ impl Skips {
     /// Raises the floor above all positions that the scope can have reached at `at_us`. It depends on the
     /// time, so that two restores of one backup differ. A repeated call changes nothing.
     pub(crate) fn raise(&mut self, head: u64, at_us: u64) {
-        if std::mem::replace(&mut self.at_us, at_us) != at_us {
-            let clock =
-                (at_us / 1_000_000 + 1).saturating_sub(CLOCK_START_SECS) * POSITIONS_PER_SEC;
-            // A clock that is far ahead must leave positions for later events.
-            let (clock, reached) = (clock.min(POSITION_MAX / 8 * 7), head.max(self.floor));
-            // A floor far ahead of the clock would be above that of the next restore.
-            self.floor =
-                clock.max(reached + if clock > reached { SKIPPED_MIN } else { SKIPPED_IF_AHEAD });
+        // An empty scope also gets the raise of `main` from each node, each with a slightly different time.
+        if at_us == self.at_us
+            || (head == 0 && self.floor > 0 && at_us.saturating_sub(self.at_us) < 1_000_000)
+        {
+            return;
         }
+        let clock = (at_us / 1_000).saturating_sub(CLOCK_START_MS) * POSITIONS_PER_MS;
+        // A clock that is far ahead must leave positions for later events.
+        let (clock, reached) = (clock.min(POSITION_MAX / 8 * 7), head.max(self.floor));
+        // A floor far ahead of the clock would be above that of the next restore.
+        let follows_clock = clock > reached.saturating_sub(SKIPPED_IF_AHEAD);
+        self.floor =
+            clock.max(reached + if follows_clock { SKIPPED_MIN } else { SKIPPED_IF_AHEAD });
+        self.at_us = at_us;
     }
 
     pub(crate) fn add(&mut self, ranges: impl IntoIterator<Item = (u64, u64)>) {
@@ -121,6 +126,8 @@ mod tests {
     fn a_second_raise_stays_with_the_clock() {
         let later = YEAR_2027_US + 30_000_000;
         assert_eq!(floor(5, &[YEAR_2027_US, later]), floor(5, &[later]));
+        assert_eq!(floor(0, &[later, YEAR_2027_US]), floor(0, &[later]));
+        assert_eq!(floor(5, &[later, later + 1]), floor(5, &[later]) + SKIPPED_MIN);
     }
 
     #[test]

@@ -179,14 +179,9 @@ impl Inner {
             Batch::mark(Import { step, token, revision, ..Import::default() }, next.count())
         };
         let Some(current) = &layout.current else {
-            // A recovery may have lost a store of the same name.
-            let revision = self.catalogue.lost_revisions().await?.map_or(0, |lost| lost.end);
-            return write(
-                &targets,
-                mark(self.removed_token().await?.0.max(revision), revision),
-                true,
-            )
-            .await;
+            let floor = self.catalogue.last_loss().await.unwrap_or(0);
+            let token = self.removed_token().await?.0.max(floor);
+            return write(&targets, mark(token, floor), true).await;
         };
         let reader = |shard| Reader { is_retired: true, ..Reader::new(shard) };
         let mut readers =

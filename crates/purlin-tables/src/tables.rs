@@ -128,16 +128,24 @@ impl Tables {
             schema.version >= definition.version
                 && schema.missing_indexes(definition).is_ok_and(|missing| missing.is_empty())
         };
-        let found = loop {
+        let (mut found, revision) = loop {
             match group.schemas(&Question::Find(&definition.name), Freshness::LATEST).await {
                 Err(error) if error.advice() == Advice::Retry && Instant::now() < until => {
                     tracing::info!(table = definition.name, %error, "waiting for the table's group");
                     tokio::time::sleep(FORM_WITHIN / 300).await;
                 }
-                found => break found?.0.pop(),
+                found => break found?,
             }
         };
-        match found.filter(is_complete) {
+        if revision == 0 {
+            #[cfg(feature = "replicated")]
+            if let Source::Replicated(manager) = &self.inner.source
+                && let Some(floor) = manager.last_loss().await
+            {
+                group.execute(&Command::Raise(floor)).await?;
+            }
+        }
+        match found.pop().filter(is_complete) {
             Some(schema) => Ok(Table::new(group, schema)),
             None => Table::define(group, definition.clone()).await,
         }

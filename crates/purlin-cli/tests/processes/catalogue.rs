@@ -480,3 +480,41 @@ fn a_change_of_the_voters_of_main_ends_when_the_other_groups_have_followed() {
     wipe(&cluster, 1);
     assert_has_all_data(&cluster, 2);
 }
+
+#[test]
+fn a_second_restore_of_one_backup_repeats_no_revision_or_position() {
+    let cluster = filled(1);
+    let file = cluster.sandbox.path("backup");
+    wait_for(&cluster, 1, &format!("backup {}", file.display()), 0, "");
+    let numbers = || {
+        let restored = Cluster::start(1);
+        wait_for(&restored, 1, &format!("restore {}", file.display()), 0, "");
+        // The backup lacks these stores, and the scope `late`.
+        for line in [
+            "shards create late --count 1",
+            "table create new.t --key id",
+            r#"table put new.t {"id":1}"#,
+        ] {
+            wait_for(&restored, 1, line, 0, "");
+        }
+        let requests = [
+            ("kv put b c --store late --output json", "revision"),
+            ("table get new.t 1 --metadata", "revision"),
+            ("eventstore append a Paid {} --scope late --output json", "position"),
+            ("kv put b c --output json", "revision"),
+            ("kv put b c --store orders --output json", "revision"),
+            ("table get people 7 --metadata", "revision"),
+            ("eventstore append order-7 Paid {} --output json", "position"),
+        ];
+        requests.map(|(line, field)| {
+            let reply: serde_json::Value =
+                serde_json::from_str(&run(&restored, 1, line).1).unwrap();
+            reply[field].as_u64().unwrap()
+        })
+    };
+    let (first, second) = (numbers(), numbers());
+    assert!(
+        first.iter().zip(second).all(|(first, second)| first + 1_000 < second),
+        "{first:?} {second:?}"
+    );
+}

@@ -38,6 +38,8 @@ use crate::{
 const SET_ASIDE_FILE: &str = "second-founding";
 /// The numbers that each sequence skips after a recovery, as after a restore.
 const SEQUENCE_GAP: u64 = 1_000_000;
+/// Only a jump to the time takes the revision of `main` this far.
+const RAISED_REVISION_MIN: u64 = 1 << 50;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 const SET_ASIDE: &str = "this node belongs to a second founding of the cluster, and has stopped its Raft \
                          groups: move its data directory aside to keep that data, list other members in \
@@ -162,9 +164,18 @@ impl Catalogue {
         Some(raise(floor))
     }
 
-    /// Returns the floor of the last recovery of `main` in this node's copy.
-    #[must_use]
-    pub fn last_recovery(&self) -> Option<u64> {
+    /// Returns about the Unix time in microseconds of the last recovery or restore of `main`. Either may have
+    /// lost a whole store, so an empty one must count from there.
+    #[purlin_macros::compiled_once]
+    pub async fn last_loss(&self) -> Option<u64> {
+        let revision = match tokio::time::timeout(CHECK_EVERY, self.kv().get(VERSION_KEY)).await {
+            Ok(Ok(read)) => read.revision,
+            _ => self.copy().modified(VERSION_KEY),
+        };
+        (revision >= RAISED_REVISION_MIN).then_some(revision)
+    }
+
+    fn last_recovery(&self) -> Option<u64> {
         Some(self.copy().lost_revisions()?.end)
     }
 

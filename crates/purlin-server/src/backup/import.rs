@@ -67,27 +67,30 @@ pub(crate) async fn begin(host: &NodeAdapter, request: &RestoreRequest) -> Resul
         let advice = "set exec.enabled, or pass --skip-programs";
         return refuse("no_program_host", format!("no node can run the programs: {advice}"));
     }
+    // The next step needs all members of `main`, so each has the history before it is marked. One that lacked it
+    // would be refused as a disk from before the restore.
+    let may_mark = has_history(host).await;
     #[cfg(feature = "coordination")]
     if !super::keys::begin(host.node(), summary).await?
         && summary.counts.keys.max(summary.counts.sequences) > 0
     {
         return refuse("raft_off", "the backup has keys or sequences: set raft.voters".into());
     }
-    secure_history(host, existing.crdts == 0 && summary.counts.crdts > 0).await;
+    // The cluster then also refuses disks without a history, whose replicas would count twice.
+    if may_mark && existing.crdts == 0 && summary.counts.crdts > 0 {
+        host.node().transport().mark_restored();
+    }
     Ok(())
 }
 
-/// Makes the cluster refuse the disks from before the restore. If the backup `has_first_crdts`,
-/// that includes disks without a history, whose replicas would count twice.
-async fn secure_history(host: &NodeAdapter, has_first_crdts: bool) {
-    let transport = host.node().transport();
-    let mut history = transport.history();
+/// Waits for the history by which the cluster refuses the disks from before the restore. Without Raft,
+/// the restore founds it.
+async fn has_history(host: &NodeAdapter) -> bool {
+    let mut history = host.node().transport().history();
     // With Raft the leader founds the history, and a second one would split the cluster. A leader
     // of an earlier release founds none.
     let founded = tokio::time::timeout(HISTORY_WITHIN, history.wait_for(Option::is_some));
-    if (!groups::has_main(host.node()) || founded.await.is_ok()) && has_first_crdts {
-        transport.mark_restored();
-    }
+    !groups::has_main(host.node()) || founded.await.is_ok()
 }
 
 /// Writes `records` durably. After an error, some of them may have been written.

@@ -20,7 +20,7 @@ use super::{
     format::{BATCH_BYTES, BackupSummary, Record},
 };
 
-/// How far revisions jump, to pass those issued after the backup was taken.
+/// How far revisions and tokens jump if the clock is behind the backup.
 const COUNTER_GAP: u64 = 1 << 32;
 /// The timeout of one Raft command.
 const COMMAND_WITHIN: Duration = Duration::from_secs(30);

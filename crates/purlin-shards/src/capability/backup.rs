@@ -19,7 +19,7 @@ use crate::{
 };
 
 const FORMAT: u32 = 1;
-/// The lost history may have reached later revisions and tokens than the backup. None is repeated.
+/// How far revisions and tokens jump if the clock is behind the backup.
 const REVISION_GAP: u64 = 1 << 32;
 const TOKEN_GAP: u64 = 1 << 40;
 /// The batches after a shard's last key within which the export must catch up with its writes.

@@ -568,9 +568,10 @@ fn a_tenant_that_is_created_again_in_a_stopped_cell_is_empty() {
     let mut world = federation(&["a1"]);
     on(&mut world, "a1", async |node| node.cells().set_home("t", "a").await);
     on(&mut world, "a1", async |node| node.cells().tenant("t").put("old", "1").await);
-    world.run_for(secs(3)).unwrap().crash("b1").run_for(secs(10)).unwrap();
+    world.run_for(secs(3)).unwrap().crash("b1");
     on(&mut world, "a1", async |node| node.cells().remove("t").await);
-    world.spawn("a1", async |node| drop(node.cells().set_home("t", "b").await));
+    wait(&mut world, secs(10));
+    on(&mut world, "a1", async |node| node.cells().set_home("t", "b").await);
     world.run_for(secs(3)).unwrap().restart("b1").unwrap().run_for(secs(20)).unwrap();
     assert!(on(&mut world, "b1", async |node| node.cells().tenant("t").get("old").await).is_none());
 }

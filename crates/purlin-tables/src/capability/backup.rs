@@ -23,7 +23,7 @@ use crate::{
 };
 
 const FORMAT: u32 = 1;
-/// The lost history may have reached later revisions than the backup. No restored row repeats one.
+/// How far revisions jump if the clock is behind the backup. No group reaches this number without a jump.
 pub(super) const REVISION_GAP: u64 = 1 << 36;
 /// A transaction of a restore ends with the row that reaches this size.
 const RESTORE_BYTES: usize = 256 << 10;

@@ -102,8 +102,9 @@ impl TailExport {
                 }
                 Err(TableError::Gap(refused)) => {
                     let table = Table::<Json>::new(Arc::clone(group), self.schema.clone());
-                    self.after = table.oldest_after(refused).await?.min(through);
-                    self.copied = self.after;
+                    let (start, has_dropped) = table.start_after(refused).await?;
+                    self.copied = start.min(through);
+                    self.after = if has_dropped { self.copied } else { self.after };
                 }
                 Err(error) => return Err(error),
             }
@@ -119,7 +120,7 @@ impl TailPiece {
         let Self { table: name, begun, after, through, changes } = self;
         let table = tables.table(&name).await?;
         // In a table that was in use before this restore, the restore's writes are real changes.
-        let is_new = table.schema.created > begun.saturating_add(REVISION_GAP);
+        let is_new = table.schema.created > begun.max(REVISION_GAP);
         if !is_new || table.tail().await?.is_some() {
             return Ok(());
         }
