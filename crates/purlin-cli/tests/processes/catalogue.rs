@@ -518,3 +518,43 @@ fn a_second_restore_of_one_backup_repeats_no_revision_or_position() {
         "{first:?} {second:?}"
     );
 }
+
+#[test]
+fn a_recovery_does_not_report_the_shards_that_a_missed_reshard_has_replaced() {
+    let mut cluster = Cluster::start(4);
+    wait_for(&cluster, 2, "raft members main --voters n1,n2,n3", 0, "");
+    for node in 1..=3 {
+        cluster.signal(node, Signal::SIGKILL);
+        let path = cluster.dir().join(format!("n{node}/purlin.toml"));
+        fs::write(&path, fs::read_to_string(&path).unwrap() + "\n[shards]\nhost = false\n")
+            .unwrap();
+        cluster.start_node(node);
+    }
+    for line in ["shards create orders --count 1 --replicas 1", "kv put a one --store orders"] {
+        wait_for(&cluster, 1, line, 0, "");
+    }
+    let records = |node: u16| {
+        let copy = fs::read_to_string(cluster.dir().join(format!("n{node}/data/catalogue")));
+        copy.unwrap_or_default().matches("purlin.shard.orders").count()
+    };
+    wait_until_or(
+        "n1 knows the shard",
+        TIMEOUT,
+        || (records(1) == 1).then_some(()),
+        || cluster.logs(),
+    );
+    cluster.signal(1, Signal::SIGKILL);
+    wait_for(&cluster, 4, "shards reshard orders --count 2", 0, "");
+    wait_until_or(
+        "the old shard has ended",
+        TIMEOUT,
+        || (records(4) == 2).then_some(()),
+        || cluster.logs(),
+    );
+    [2, 3].into_iter().for_each(|node| wipe(&cluster, node));
+    cluster.start_node(1);
+    wait_for(&cluster, 1, "recover --lost n2,n3", 1, "group main: continues");
+    let (code, text) = run(&cluster, 1, "recover --lost n2,n3 --yes-lose");
+    assert!(code == Some(0) && !text.contains("shards remove"), "{text}");
+    wait_for(&cluster, 1, "kv get a --store orders", 0, "one");
+}

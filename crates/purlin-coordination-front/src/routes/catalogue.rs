@@ -29,6 +29,8 @@ use crate::{groups, problems::kv_problem, stops};
 const DAY_MS: u64 = 24 * 3_600_000;
 /// The rounds of one recovery. Between two, nodes open the groups that waited for `main`.
 const ROUNDS_MAX: u32 = 8;
+/// The rounds in which nodes write back the re-shards that a recovered `main` has missed.
+const WRITE_BACK_ROUNDS: u32 = 6;
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
 /// Each node keeps the list in its copy of the catalogue.
 const AUTOPILOT_GROUPS_MAX: usize = 1_000;
@@ -215,6 +217,8 @@ async fn recover_all(
         let may_act =
             round <= ROUNDS_MAX && check_lost(context.host(), &survey, &steps, &lost).is_ok();
         let failures = if may_act { catalogue.recover(&steps).await } else { BTreeMap::new() };
+        // A store may have left the shards that an earlier round found without a copy.
+        reports.retain(|_, it: &mut RecoveredGroupReport| it.action != "none");
         for step in &steps {
             let problem = failures.get(&step.group).map(|(text, _)| text.clone());
             let done = may_act
@@ -228,7 +232,9 @@ async fn recover_all(
                 reports.insert(key, now);
             }
         }
-        if steps.iter().all(|it| it.remedy == Remedy::Impossible) || !may_act {
+        let has_recovered_main = reports.get(&(false, MAIN.to_owned())).is_some_and(|it| it.done);
+        let may_change = has_recovered_main && !steps.is_empty() && round < WRITE_BACK_ROUNDS;
+        if (steps.iter().all(|it| it.remedy == Remedy::Impossible) && !may_change) || !may_act {
             break;
         }
         tokio::time::sleep(ROUND_PAUSE).await;
@@ -358,7 +364,7 @@ fn describe<'a>(step: &'a Step, survey: &Survey) -> (&'static str, Option<&'a No
             ("abandon", None, "no copy survives: it starts EMPTY at its next use".to_owned())
         }
         Remedy::Impossible if step.group.starts_with(Shards::GROUP_PREFIX) => {
-            let text = "no copy survives: find its store with `purlin shards ls`, remove that with `purlin shards remove`, and restore a backup";
+            let text = "no copy survives: if `purlin shards ls` shows its store as unavailable once main works, remove that with `purlin shards remove`, and restore a backup";
             ("none", None, text.to_owned())
         }
         Remedy::Impossible => {

@@ -51,7 +51,7 @@ fn with_an_event() -> World {
 
 /// Stores each payload once for its key, as an exactly-once sink outside the cluster does.
 #[derive(Clone, Default)]
-struct Received(Arc<Mutex<Vec<(Option<String>, String)>>>);
+struct Received(Arc<Mutex<Vec<(String, String)>>>);
 
 impl Received {
     fn of_pipeline<S: Source>(world: &World, source: impl FnOnce(&Node) -> S) -> Self {
@@ -64,7 +64,7 @@ impl Received {
         sink
     }
 
-    fn add(&self, key: Option<String>, payload: &[u8]) {
+    fn add(&self, key: String, payload: &[u8]) {
         let mut all = self.0.lock();
         if all.iter().all(|it| it.0 != key) {
             all.push((key, String::from_utf8_lossy(payload).into_owned()));
@@ -83,7 +83,7 @@ impl Sink for Received {
     }
 
     fn write(&self, batch: Batch) -> BoxFuture<'_, Result<(), Failure>> {
-        batch.iter().for_each(|it| self.add(batch.idempotency_key(it), it.payload()));
+        batch.iter().for_each(|it| self.add(batch.idempotency_key(it).unwrap(), it.payload()));
         Box::pin(async { Ok(()) })
     }
 }
@@ -143,7 +143,7 @@ fn a_consumer_continues_although_its_subscription_was_lost() {
         let consumer =
             scope(&node).subscribe(Subscription::new("s", Query::all()).only_new()).await.unwrap();
         let running = consumer.run(move |events| {
-            events.iter().for_each(|it| list.add(Some(it.id().into()), it.data()));
+            events.iter().for_each(|it| list.add(it.id().into(), it.data()));
             async { Ok(()) }
         });
         running.unwrap()
