@@ -33,7 +33,8 @@ fn a_restore_brings_back_events_keys_and_subscriptions() {
     }
     assert_eq!(subscribe(&new.sandbox, "--name mailer --count 1"), json!([3]));
     // The old cluster may have assigned any number of further positions.
-    let position = new.sandbox.json("eventstore append a Sent --expect 2")["position"].clone();
+    let position =
+        new.sandbox.json("eventstore append a Sent --expect 2 --tag red")["position"].clone();
     assert!(position.as_u64() > Some(100_000_000), "{position}");
     assert_eq!(subscribe(&new.sandbox, "--name mailer --count 1"), json!([position]));
 }
