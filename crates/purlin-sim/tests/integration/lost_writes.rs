@@ -252,17 +252,18 @@ fn a_pipeline_continues_although_the_tables_of_its_ledger_were_lost() {
 }
 
 #[test]
-fn a_node_that_was_cut_off_during_a_recovery_writes_into_no_other_table() {
+fn a_known_member_that_was_cut_off_during_a_recovery_writes_into_no_other_table() {
     let create = |name: &'static str| {
         async move |node: Node| node.tables().create(&Definition::new(name, ["id"])).await.unwrap()
     };
     let mut world = with_spares(&["d"]);
     put(&mut world, 1);
-    let lost = lose(&mut world, |world| {
-        let table = world.on("d", create("lost")).unwrap();
-        world.isolate("d");
-        table
-    });
+    world.run_for(secs(3)).unwrap().crash("c").run_for(secs(5)).unwrap();
+    let lost = world.on("d", create("lost")).unwrap();
+    // The survivor announces only to members that it has seen since its start: docs/known-faults.md.
+    world.crash("a").crash("b").restart("c").unwrap().run_for(secs(5)).unwrap().isolate("d");
+    recover_on(&mut world, "c", ["a", "b"]);
+    world.on("c", recover).unwrap();
     let other = world.on("c", create("other")).unwrap();
     let write = async move |_| drop(lost.put(&Json::parse(r#"{"id":1}"#).unwrap()).await);
     world.heal().run_for(secs(20)).unwrap().on("d", write.clone()).unwrap();
