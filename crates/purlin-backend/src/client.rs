@@ -85,8 +85,18 @@ impl<M: Merging> GroupClient<M> {
     /// # Errors
     /// [`StoreError::outcome`] says whether it may have been applied.
     pub async fn execute(&self, command: Vec<u8>) -> Result<Bytes, StoreError> {
+        self.execute_after(self.group.last_recovery(), command).await
+    }
+
+    /// As [`GroupClient::execute`]. See `Group::command_after`.
+    #[doc(hidden)]
+    pub async fn execute_after(
+        &self,
+        recovery: u64,
+        command: Vec<u8>,
+    ) -> Result<Bytes, StoreError> {
         let before = self.seen();
-        let (index, reply) = self.merger.execute(&self.group, command).await?;
+        let (index, reply) = self.merger.execute(&self.group, recovery, command).await?;
         self.confirm(before, index);
         Ok(reply)
     }

@@ -4,16 +4,9 @@
 //! have opened it. So a node that uses the store starts the service on its neighbours and on
 //! the members of `main`, which do the same.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use futures_util::{
-    FutureExt as _, StreamExt as _,
-    future::{BoxFuture, FusedFuture as _},
-};
+use futures_util::{StreamExt as _, future::BoxFuture};
 use purlin_cluster::MembersRpc;
 use purlin_consensus::{Group, Machine, OnDisk, Raft};
 use purlin_coordination::{
@@ -25,7 +18,7 @@ use purlin_coordination::{
 use purlin_core::{NodeId, NodeName};
 use purlin_host::Host;
 use purlin_net::rpc::{Method, Rejection, ServeError};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::{FirstUse, Founders, GroupClient, Merging, Record, StoreError, StoreSpec};
 
@@ -37,8 +30,6 @@ const SPREAD: &str = "(spread)";
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the first use waits for all voters of `main`. Afterwards a majority forms the group.
 const ALL_VOTERS_WITHIN: Duration = Duration::from_secs(2);
-/// How long the first commands of a new group wait for the raise of its counters.
-const RAISE_WITHIN: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Opens and maintains the Raft group of one store.
@@ -54,8 +45,6 @@ pub struct GroupManager {
     kv: Kv,
     catalogue: Catalogue,
     rpc: MembersRpc,
-    /// Set if the group is founded after a recovery, which may have lost a group of the same name.
-    floor: OnceLock<u64>,
 }
 
 impl GroupManager {
@@ -73,7 +62,6 @@ impl GroupManager {
             kv: service.coordinator()?.kv(),
             catalogue: service.catalogue()?.clone(),
             rpc: host.rpc().ok()?.clone(),
-            floor: OnceLock::new(),
         })
     }
 
@@ -83,11 +71,11 @@ impl GroupManager {
         self.catalogue.raise_after_recovery::<M>(raise);
     }
 
-    /// See `Catalogue::announced_recoveries`.
+    /// See `Raft::last_recovery`.
     #[doc(hidden)]
     #[must_use]
-    pub fn announced_recoveries(&self) -> Arc<std::sync::atomic::AtomicU64> {
-        self.catalogue.announced_recoveries()
+    pub fn last_recovery(&self) -> Arc<std::sync::atomic::AtomicU64> {
+        Arc::clone(self.raft.last_recovery())
     }
 
     /// See `Catalogue::last_loss`.
@@ -132,20 +120,6 @@ impl GroupManager {
         let manager = Arc::new(Self { instance: Some(name.to_owned()), ..self.clone() });
         let group = manager.open::<OnDisk<M>>(record.founders.get_or_insert_default()).await?;
         let (client, sender) = GroupClient::new(group.clone());
-        let raised = Arc::clone(&manager).raise(group.clone());
-        let sender = async move {
-            let mut raised = Box::pin(raised.fuse());
-            // The sender must run even if the group does not, because it ends the commands that wait too long.
-            drop(timeout(RAISE_WITHIN, &mut raised).await);
-            tokio::join!(
-                async {
-                    if !raised.is_terminated() {
-                        raised.await
-                    }
-                },
-                sender
-            );
-        };
         Ok((client, [Box::pin(sender), Box::pin(manager.maintain(group, record))]))
     }
 
@@ -221,9 +195,6 @@ impl GroupManager {
     /// # Errors
     /// Too few voters run, or the group's log cannot be used.
     pub async fn open<M: Machine>(&self, founders: &mut Founders) -> Result<Group<M>, StoreError> {
-        if let Some(floor) = self.catalogue.floor_of_new(&self.group(), founders.is_empty()).await {
-            self.floor.get_or_init(|| floor);
-        }
         if founders.is_empty() {
             *founders = self.agree_on_founders().await.map_err(|why| {
                 let item = self.spec.item;
@@ -244,29 +215,7 @@ impl GroupManager {
                 sleep(CHECK_INTERVAL).await;
             }
         };
-        let raise = async {
-            if self.instance.is_none() {
-                Arc::clone(&self).raise(group.clone()).await;
-            }
-        };
-        tokio::join!(self.start_members(), record, raise);
-    }
-
-    /// Raises the counters of a new group to its floor, if it has one.
-    async fn raise<M: Machine>(self: Arc<Self>, group: Group<M>) {
-        let (commands, started) =
-            (self.floor.get().and_then(|it| self.catalogue.raise_to::<M>(*it)), Instant::now());
-        for command in commands.unwrap_or_default() {
-            while Box::pin(group.command(&command, RAISE_WITHIN)).await.is_err() {
-                // The group may wait for days until all its members have the release that the command needs.
-                sleep(if started.elapsed() < RAISE_WITHIN {
-                    CHECK_INTERVAL / 10
-                } else {
-                    RAISE_WITHIN
-                })
-                .await;
-            }
-        }
+        tokio::join!(self.start_members(), record);
     }
 
     fn group(&self) -> String {

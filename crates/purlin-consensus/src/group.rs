@@ -8,10 +8,12 @@
 //!
 //! - this file: [`Group`] and its type-erased implementation
 //! - `commands`, `reads`: routing and retries; `peers`: leader discovery; `status`: status reports
+//! - `recoveries`: refuses requests that were made before a recovery
 
 mod commands;
 mod peers;
 mod reads;
+mod recoveries;
 mod status;
 
 use std::{
@@ -47,6 +49,7 @@ pub(crate) use commands::{BACKOFF, PROPOSE, ProposeReply, TURN};
 pub(crate) use peers::{DISK_SPACE, PROBE_TIMEOUT, SUPPORTED};
 use reads::LONG_POLL_MAX;
 pub(crate) use reads::{QUERY, QueryMode, READ_INDEX, ReadIndexReply};
+pub(crate) use recoveries::Recoveries;
 pub use status::{FollowerStatus, GroupStatus};
 
 /// Marker types for read guarantees. A function that takes a `ReadResult<_, Linearizable>` cannot
@@ -141,7 +144,8 @@ pub(crate) struct GroupState {
     /// Round-robin counter that selects the next node to ask for the leader.
     turn: AtomicUsize,
     session: tokio::sync::Mutex<()>,
-    slots: Mutex<Option<ClientSession>>,
+    /// The session, with the last recovery that was known when it was opened.
+    slots: Mutex<Option<(u64, ClientSession)>>,
     /// Notified when a session slot becomes free.
     freed: Notify,
     /// The last read index and when it was requested, on the continuous clock.
@@ -152,13 +156,15 @@ pub(crate) struct GroupState {
     majority_check: tokio::sync::Mutex<Option<(Instant, bool)>>,
     /// Whether the last leader that replied has a member with this node's name.
     pub(crate) is_listed: AtomicBool,
+    recoveries: Recoveries,
+    unaffected: Mutex<Option<recoveries::Unaffected>>,
 }
 
 impl GroupState {
     pub(crate) fn new(
         name: String,
         id: u64,
-        me: NodeName,
+        recoveries: Recoveries,
         voters: BTreeSet<NodeName>,
         rpc: MembersRpc,
         disk_space: LogHealth,
@@ -167,7 +173,7 @@ impl GroupState {
         Self {
             name,
             id,
-            me,
+            me: rpc.cluster().node().name.clone(),
             contacts: Mutex::new(voters.clone()),
             voters,
             rpc,
@@ -186,6 +192,8 @@ impl GroupState {
             membership_checked_at: Mutex::new(None),
             majority_check: tokio::sync::Mutex::new(None),
             is_listed: false.into(),
+            recoveries,
+            unaffected: Mutex::new(None),
         }
     }
 
@@ -196,6 +204,7 @@ impl GroupState {
 
     /// Sets the engine that runs the group on this node.
     pub(crate) fn set_engine(&self, engine: Engine) {
+        self.end_exemption();
         *self.engine.write() = Some(engine);
     }
 
@@ -372,7 +381,8 @@ impl<M: Machine> Group<M> {
     /// # Guarantees
     /// Each call is applied at most once, even if it is resent after a leader change or a lost
     /// connection, unless the group receives nothing from this node for five minutes in between. A
-    /// call made after another has returned is applied after it.
+    /// call made after another has returned is applied after it. On a node, a call that began before a
+    /// recovery of the group is not sent to the recovered group, because it may depend on lost writes.
     ///
     /// # Cancel safety
     /// If the future is dropped, the outcome is unknown.
@@ -384,11 +394,30 @@ impl<M: Machine> Group<M> {
         command: &M::Command,
         within: Duration,
     ) -> Result<Committed<M::Reply>, CommandError> {
+        self.command_after(self.last_recovery(), command, within).await
+    }
+
+    /// Returns the Unix time in milliseconds of the cluster's last recovery, or 0. It grows before a recovered
+    /// group answers a request of this node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_recovery(&self) -> u64 {
+        self.group_state.recoveries.last()
+    }
+
+    /// As [`Group::command`], for a command that was made while [`Group::last_recovery`] returned `recovery`.
+    #[doc(hidden)]
+    pub async fn command_after(
+        &self,
+        recovery: u64,
+        command: &M::Command,
+        within: Duration,
+    ) -> Result<Committed<M::Reply>, CommandError> {
         let deadline = Instant::now() + within;
         let build = |slot| Hosted::<M>::request(command, slot).encode();
         let span = self.group_state.command_span(M::NAME);
         let submitted =
-            self.group_state.submit_once(build, deadline).instrument(span.clone()).await;
+            self.group_state.submit_once(recovery, build, deadline).instrument(span.clone()).await;
         record_outcome(&span, submitted.and_then(decode_reply))
     }
 
@@ -412,9 +441,10 @@ impl<M: Machine> Group<M> {
         command: &M::Command,
         within: Duration,
     ) -> Result<Committed<M::Reply>, CommandError> {
-        let deadline = Instant::now() + within;
+        let (recovery, deadline) = (self.last_recovery(), Instant::now() + within);
         self.group_state.wait_for_turn(deadline).await?;
-        self.command(command, deadline.saturating_duration_since(Instant::now())).await
+        self.command_after(recovery, command, deadline.saturating_duration_since(Instant::now()))
+            .await
     }
 
     /// Sends `command` without a session sequence number, and does not retry if the outcome is

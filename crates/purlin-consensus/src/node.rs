@@ -46,8 +46,8 @@ use crate::{
     election_backoff::ElectionBackoff,
     engine::{Engine, EngineDependencies, Snapshots, wire},
     group::{
-        DISK_SPACE, Group, GroupState, GroupStatus, PROPOSE, QUERY, READ_INDEX, Role, SUPPORTED,
-        TURN,
+        DISK_SPACE, Group, GroupState, GroupStatus, PROPOSE, QUERY, READ_INDEX, Recoveries, Role,
+        SUPPORTED, TURN,
     },
     hosted::Hosted,
     leader_tasks,
@@ -124,6 +124,7 @@ struct Inner {
     /// One group is opened at a time.
     opening: tokio::sync::Mutex<()>,
     registrar: OnceLock<Box<dyn Registrar>>,
+    recoveries: Recoveries,
     /// The groups that have no engine here, because their snapshot is damaged and cannot be replaced yet.
     unusable: Mutex<BTreeSet<u64>>,
 }
@@ -216,6 +217,7 @@ impl Raft {
         let leader_zones = config.leader_zones.clone().into();
         let inner = Arc::new(Inner {
             me: cluster.node().name.clone(),
+            recoveries: Recoveries::new(clock.wall().as_millis()),
             config,
             rows,
             cluster,
@@ -357,12 +359,12 @@ impl Raft {
             }
             false => None,
         };
-        let (me, rpc, disk_space) = (self.0.me.clone(), self.0.rpc.clone(), log.health());
+        let (rpc, disk_space) = (self.0.rpc.clone(), log.health());
         let founders = (!joins && is_voter).then(|| voters.clone());
         let group_state = GroupState::new(
             name.to_owned(),
             id,
-            me,
+            self.0.recoveries.clone(),
             voters.clone(),
             rpc,
             disk_space,

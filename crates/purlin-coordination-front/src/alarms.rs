@@ -357,7 +357,10 @@ fn leaderless(
         names.filter(|it| !reported.contains(it) && !has_repeated_elections(node, it)).collect();
     (!names.is_empty()).then(|| {
         let verb = if names.len() == 1 { "has" } else { "have" };
-        let text = format!("{} {verb} no leader: an election is under way", groups_label(&names));
+        let mut text = format!("{} {verb} no leader: an election is under way", groups_label(&names));
+        if statuses.iter().any(|it| it.last.is_none() && names.contains(&it.name.as_str())) {
+            text += ", or a new group waits for all its first voters; if one is lost, see `purlin recover`";
+        }
         cluster_alarm("no_leader", Severity::Warning, text)
     })
 }

@@ -75,6 +75,8 @@ pub(crate) async fn retire(
     let result = Box::pin(removal).await;
     if is_marked && matches!(result, Err((_, Outcome::NotDone))) {
         drop(catalogue.unmark(name, Mark::Removal).await);
+    } else if !is_marked && result.is_ok() {
+        drop(catalogue.mark(name, Mark::Removal, REMOVAL_MARK_FOR).await);
     }
     result
 }
@@ -176,8 +178,12 @@ async fn remove_from_all(
                     }
                     // A planner may be changing the same group.
                     let is_busy = group.changing || group.name.starts_with(Raft::PLACED_PREFIX);
-                    let may_pass = is_busy
-                        && matches!(&error, ManageError::Refused(why) if !why.contains(NO_MAJORITY));
+                    let may_pass = match &error {
+                        ManageError::Refused(why) => {
+                            why == Raft::MEMBERS_CHANGED || (is_busy && !why.contains(NO_MAJORITY))
+                        }
+                        _ => false,
+                    };
                     if may_pass && Instant::now() < deadline {
                         must_repeat = true;
                     } else {
@@ -235,10 +241,13 @@ async fn remove_from_group(
     name: &NodeName,
     unavailable: &mut UnavailableMembers,
 ) -> Result<Option<BTreeSet<NodeName>>, ManageError> {
-    let others = |names: &[String]| -> BTreeSet<NodeName> {
-        names.iter().filter_map(|it| NodeName::recorded(it).ok()).filter(|it| it != name).collect()
+    let parse = |names: &[String]| {
+        BTreeSet::from_iter(names.iter().filter_map(|it| NodeName::recorded(it).ok()))
     };
-    let (staying, learners) = (others(&group.voters), others(&group.learners));
+    let before =
+        placement::Members { voters: parse(&group.voters), learners: parse(&group.learners) };
+    let removed = BTreeSet::from([name.clone()]);
+    let (staying, learners) = (&before.voters - &removed, &before.learners - &removed);
     let view = node.cluster().view();
     unavailable.add(&view, name);
     let available = view.members.iter().filter(|it| it.is_placeable() && it.name() != name);
@@ -271,7 +280,13 @@ async fn remove_from_group(
             return Ok(None);
         }
         let learners = learners.difference(&voters).cloned().collect();
-        match raft.set_members(&group.name, &voters, &learners, CHANGE_WITHIN).await {
+        match raft
+            .replace_members(&group.name, Some(before.clone()), &voters, &learners, CHANGE_WITHIN)
+            .await
+        {
+            Err(ManageError::Refused(why)) if why == Raft::MEMBERS_CHANGED => {
+                return Err(ManageError::Refused(why));
+            }
             // The successor may not use this group.
             Err(error @ ManageError::Refused(_)) => {
                 refusal = error;

@@ -36,7 +36,7 @@ use std::{
     ops::Range,
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -78,6 +78,8 @@ pub(crate) const PREFIX: &str = "raft/catalogue/";
 const VERSION_KEY: &str = "raft/catalogue/version";
 /// Written by a recovery of `main`. Its value is the revision to which `main` then jumps.
 const RECOVERED_KEY: &str = "raft/catalogue/recovered";
+/// The Unix time in milliseconds at which the last recovery of any group was announced.
+const ANNOUNCED_KEY: &str = "raft/catalogue/announced";
 
 /// This node's access to the catalogue. Cheap to clone.
 #[derive(Clone)]
@@ -102,6 +104,8 @@ struct Inner {
     /// Held while the copy is replaced, so that an older one cannot overwrite a newer one.
     refreshing: tokio::sync::Mutex<()>,
     votes: watch::Sender<Votes>,
+    /// When a group last counted on a log that this node did not have.
+    lacked_log_at: Mutex<Option<tokio::time::Instant>>,
     /// Whether this node has refused to found `main` again.
     has_refused_main: AtomicBool,
     /// Whether `purlin recover` is at work here. Unlike `purlin raft recover`, it lets `main` grow again.
@@ -109,9 +113,6 @@ struct Inner {
     /// Whether this node has stopped its groups because it belongs to a second founding.
     is_set_aside: AtomicBool,
     drain_intents: Arc<AtomicUsize>,
-    announced_recoveries: Arc<AtomicU64>,
-    /// Repeats the last announcement to the members that have missed it.
-    announcing: Mutex<Option<Task>>,
     openers: Mutex<Vec<votes::Opener>>,
     shard_size: OnceLock<growth::ShardSize>,
     /// What a recovered group applies first, by the name of its machine.
@@ -146,6 +147,7 @@ impl Catalogue {
         let data = host.data_dir()?;
         founding::check_not_set_aside(data)?;
         let copy = data.read(copy::FILE)?.map(|text| LocalCopy::parse(&text)).unwrap_or_default();
+        raft.last_recovery().fetch_max(copy.last_recovery(), Ordering::Relaxed);
         let is_new = raft.stored_replicas(&[MAIN.to_owned()]).is_empty();
         let starts_autopilot = is_new && host.settings().switch("raft.autopilot");
         let catalogue = Self(Arc::new(Inner {
@@ -162,12 +164,11 @@ impl Catalogue {
             is_copy_unsaved: AtomicBool::new(false),
             refreshing: tokio::sync::Mutex::default(),
             votes: watch::Sender::new(Votes::default()),
+            lacked_log_at: Mutex::default(),
             has_refused_main: AtomicBool::new(false),
             is_recovering: AtomicBool::new(false),
             is_set_aside: AtomicBool::new(false),
             drain_intents: Arc::default(),
-            announced_recoveries: Arc::default(),
-            announcing: Mutex::default(),
             openers: Mutex::default(),
             shard_size: OnceLock::new(),
             raises: Mutex::default(),
@@ -218,10 +219,8 @@ impl Catalogue {
         self.copy().groups.contains_key(group)
     }
 
-    /// Returns a counter that grows on every member before a recovery changes any group.
-    #[must_use]
-    pub fn announced_recoveries(&self) -> Arc<AtomicU64> {
-        Arc::clone(&self.0.announced_recoveries)
+    fn last_recovery(&self) -> u64 {
+        self.0.raft.last_recovery().load(Ordering::Relaxed)
     }
 
     /// Lists the users' groups in this node's copy, each with its voters.

@@ -133,6 +133,12 @@ impl Scope {
 }
 
 impl Append {
+    /// Marks the append as decided on a state that was current after `recovery`.
+    pub(crate) fn decided_after(mut self, recovery: u64) -> Self {
+        self.command.recovery = Some(recovery);
+        self
+    }
+
     /// Requires a version of `stream`. The append need not write to that stream.
     pub fn expect(mut self, stream: impl Into<String>, expected: impl Into<Expected>) -> Self {
         self.command.expected.push((stream.into(), expected.into()));
@@ -162,6 +168,7 @@ impl Append {
     pub(crate) async fn prepare(self) -> Result<AppendCommand, EventError> {
         let Self { scope, events, stream, mut command, error } = self;
         error.map_or(Ok(()), Err)?;
+        command.recovery.get_or_insert_with(|| scope.last_recovery());
         if events.is_empty() {
             return Err(EventError::Invalid("an append needs at least one event".to_owned()));
         }

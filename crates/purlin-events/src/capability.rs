@@ -134,8 +134,7 @@ impl Capability for EventsCapability {
     async fn start(self, host: &Host, (): ()) -> Result<EventService, BoxError> {
         let settings = host.settings();
         let (kind, manager) = (kind(&settings), GroupManager::new(host, STORE));
-        let recoveries =
-            manager.as_ref().map(GroupManager::announced_recoveries).unwrap_or_default();
+        let recoveries = manager.as_ref().map(GroupManager::last_recovery).unwrap_or_default();
         let source = match database(&settings).map_err(ConfigError::from)? {
             Some(database) => database,
             None => manager.map_or(Source::Missing, |it| Source::Replicated(Arc::new(it))),

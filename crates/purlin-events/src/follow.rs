@@ -56,7 +56,11 @@ impl Scope {
 
     /// Returns a number that grows before this node reads a state that lacks acknowledged events.
     pub(crate) fn losses(&self) -> u64 {
-        self.history() + self.0.runtime.recoveries.load(Ordering::Relaxed)
+        self.history() + self.last_recovery()
+    }
+
+    pub(crate) fn last_recovery(&self) -> u64 {
+        self.0.runtime.recoveries.load(Ordering::Relaxed)
     }
 
     /// Waits until events after `position` can be read. All waiters of a node share one request.

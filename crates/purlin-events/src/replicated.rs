@@ -2,7 +2,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicBool, Ordering},
+    atomic::{AtomicU64, Ordering},
 };
 
 use bytes::Bytes;
@@ -26,8 +26,8 @@ use crate::{
 pub(crate) struct Replicated {
     pub(crate) client: GroupClient<EventMachine>,
     manager: Arc<GroupManager>,
-    /// Set before this node's first append.
-    is_raised: AtomicBool,
+    /// The last recovery that this node knew when it checked for an empty scope. `u64::MAX` until then.
+    raised_after: AtomicU64,
 }
 
 impl Merging for EventMachine {
@@ -42,7 +42,7 @@ impl Merging for EventMachine {
 
 impl Replicated {
     pub(crate) fn new(client: GroupClient<EventMachine>, manager: &Arc<GroupManager>) -> Self {
-        Self { client, manager: Arc::clone(manager), is_raised: false.into() }
+        Self { client, manager: Arc::clone(manager), raised_after: u64::MAX.into() }
     }
 
     /// A recovery or a restore may have lost a whole scope with the name of this empty one.
@@ -56,7 +56,12 @@ impl Replicated {
     }
 
     async fn execute<T: DeserializeOwned>(&self, command: Command) -> Result<T, EventError> {
-        let reply = self.client.execute(encode(&command)).await?;
+        let recovery = match &command {
+            Command::Append(append) => append.recovery,
+            _ => None,
+        };
+        let recovery = recovery.unwrap_or_else(|| self.client.group().last_recovery());
+        let reply = self.client.execute_after(recovery, encode(&command)).await?;
         let reply: Result<T, Rejection> = postcard::from_bytes(&reply)
             .map_err(|why| StoreError::Unknown(format!("cannot decode the reply: {why}")))?;
         Ok(reply?)
@@ -130,9 +135,10 @@ impl Backend for Replicated {
 
     fn append(&self, command: AppendCommand) -> Answer<'_, Appended> {
         Box::pin(async {
-            if !command.is_import && !self.is_raised.load(Ordering::Relaxed) {
+            let recovery = self.client.group().last_recovery();
+            if !command.is_import && self.raised_after.load(Ordering::Relaxed) != recovery {
                 Box::pin(self.raise_if_empty()).await?;
-                self.is_raised.store(true, Ordering::Relaxed);
+                self.raised_after.store(recovery, Ordering::Relaxed);
             }
             self.execute(Command::Append(command)).await
         })

@@ -54,7 +54,7 @@ pub(crate) struct Runtime {
     /// Cancelled when the node begins to stop. Consumers then claim no further batch.
     pub(crate) stopping: CancellationToken,
     pub(crate) closed: CancellationToken,
-    /// Grows before a recovery changes any Raft group.
+    /// See `Group::last_recovery`.
     pub(crate) recoveries: Arc<std::sync::atomic::AtomicU64>,
     /// A scope with this text in its name accepts only imports.
     pub(crate) copy_mark: std::sync::OnceLock<&'static str>,

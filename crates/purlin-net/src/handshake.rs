@@ -48,7 +48,7 @@ pub struct Capabilities(pub u64);
 
 impl Capabilities {
     /// The capabilities of this build.
-    pub const OURS: Self = Self(Self::FRAGMENTS | Self::SHORT_LEASES);
+    pub const OURS: Self = Self(Self::FRAGMENTS | Self::SHORT_LEASES | Self::RECOVERIES);
     /// Support for messages larger than a frame.
     pub const FRAGMENTS: u64 = 1;
     /// Set only in a hello with [`Purpose::Contact`], to ask for a relay to [`Hello::expects`].
@@ -56,6 +56,9 @@ impl Capabilities {
     /// Support for Raft messages that ask for a short leader lease.
     #[doc(hidden)]
     pub const SHORT_LEASES: u64 = 4;
+    /// Support for Raft requests that name the last recovery which their sender knows.
+    #[doc(hidden)]
+    pub const RECOVERIES: u64 = 8;
 
     /// The capabilities that both sides have.
     #[must_use]

@@ -119,7 +119,7 @@ impl Inner {
     async fn round(&self, table: &Table, survey: &Survey, memory: &mut Memory) -> bool {
         let shards = table.shards();
         let steps = self.steps(table, &shards, survey, memory);
-        let results = steps.iter().map(|(at, step)| self.take(&shards[*at], step));
+        let results = steps.iter().map(|(at, step)| self.take(&shards[*at], step, survey));
         let results = join_all(Vec::from_iter(results)).await;
         let mut failing = std::mem::take(&mut memory.failing);
         for ((at, _), result) in steps.iter().zip(results) {
@@ -172,6 +172,7 @@ impl Inner {
             group.is_busy |= memory.transferred_at.contains_key(&it.group);
             let current = survey.shards.get(&it.group).map(|led| &led.members.current);
             group.voters.retain(|voter| current.is_some_and(|all| all.contains(voter)));
+            group.is_busy |= !group.voters.is_disjoint(&survey.rebuilding);
         }
         for (at, to) in Plan::new(&survey.hosts, groups).next_transfers(&self.leader_zones) {
             memory.transferred_at.insert(shards[at].group.clone(), Instant::now());
@@ -180,12 +181,14 @@ impl Inner {
         steps
     }
 
-    async fn take(&self, it: &Listed<'_>, step: &Step) -> Result<(), String> {
+    async fn take(&self, it: &Listed<'_>, step: &Step, survey: &Survey) -> Result<(), String> {
         let group = &it.group;
         match step {
             Step::Record(shard) => self.record(it, shard).await.map_err(|error| error.to_string()),
             Step::Change(voters, learners) => {
-                let changed = self.raft.set_members(group, voters, learners, STEP_WITHIN);
+                let before = survey.shards.get(group).map(|led| led.members.listed());
+                let changed =
+                    self.raft.replace_members(group, before, voters, learners, STEP_WITHIN);
                 changed.await.map_err(|error| error.to_string())
             }
             Step::Transfer(to) => {

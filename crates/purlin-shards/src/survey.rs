@@ -29,6 +29,8 @@ const ASK_AGAIN_MAX: Duration = Duration::from_secs(60);
 struct Report {
     is_host: bool,
     has_space: bool,
+    #[serde(default)]
+    is_rebuilding: bool,
     /// The shards that the node leads with a majority, by the name of their group.
     leads: BTreeMap<String, Led>,
 }
@@ -46,6 +48,9 @@ pub(crate) struct Led {
     /// Set if the shard holds keys, and is not open.
     #[serde(default)]
     pub(crate) closed: Option<Closed>,
+    /// The followers to which the leader has a connection.
+    #[serde(default)]
+    connected: Names,
 }
 
 /// The state of a shard of keys that is not open.
@@ -74,6 +79,8 @@ impl Closed {
 pub(crate) struct Survey {
     pub(crate) hosts: Hosts,
     pub(crate) shards: BTreeMap<String, Led>,
+    /// The nodes that are regaining their votes. Their shards keep their leaders meanwhile.
+    pub(crate) rebuilding: Names,
 }
 
 /// What this node remembers of another between surveys.
@@ -109,7 +116,12 @@ impl Inner {
         let mut statuses = self.raft.statuses();
         statuses.retain(|it| it.role == Role::Leader && it.name.starts_with(Raft::PLACED_PREFIX));
         let leads = statuses.into_iter().map(|it| (it.name.clone(), self.led(it))).collect();
-        Report { is_host: self.is_host, has_space: self.raft.has_disk_space(), leads }
+        Report {
+            is_host: self.is_host,
+            has_space: self.raft.has_disk_space(),
+            is_rebuilding: self.catalogue.is_rebuilding(),
+            leads,
+        }
     }
 
     fn led(&self, status: GroupStatus) -> Led {
@@ -123,9 +135,15 @@ impl Inner {
             .filter(|it| view.get(&it.node).is_some_and(Member::is_reachable));
         let lag = running.map(|it| it.lag).max().unwrap_or(0);
         let log = status.last.map(|last| (last, last.saturating_sub(lag)));
+        let followers = status.followers.iter().map(|it| &it.node);
+        let connected = followers.filter(|it| self.is_connected(it)).cloned().collect();
         let (term, members) = (status.term, Members::of(&self.me, status));
         let size = usage.map(|it| (it.keys as u64, it.kv_bytes));
-        Led { term, members, size, log, closed: closed.flatten() }
+        Led { term, members, size, log, closed: closed.flatten(), connected }
+    }
+
+    fn is_connected(&self, node: &NodeName) -> bool {
+        *node == self.me || self.rpc.peer(node).is_ok_and(|peer| peer.is_up())
     }
 
     /// Asks the nodes in `table`, which thereby open their shards, and the members that were never asked.
@@ -147,7 +165,9 @@ impl Inner {
         let decode = |json: Vec<u8>| serde_json::from_slice::<Report>(&json).ok();
         let reports = replies.into_iter().map(|(node, reply)| (node, reply.ok().and_then(decode)));
         let (mut shards, mut known) = (BTreeMap::<_, Led>::new(), self.known.lock());
+        let mut rebuilding = Names::new();
         for (node, report) in reports.chain([(self.me.clone(), Some(own))]) {
+            rebuilding.extend(report.as_ref().filter(|it| it.is_rebuilding).map(|_| node.clone()));
             let id = view.get(&node).map(|member| member.id.clone());
             let entry = known.entry(node).or_insert_with(Known::new);
             (entry.id, entry.asked_at) = (id, Instant::now());
@@ -163,12 +183,18 @@ impl Inner {
         let hosts =
             known.iter_mut().map(|(node, it)| (node.clone(), self.host(view.get(node), it)));
         let mut hosts: Hosts = hosts.collect();
+        // If only this node's link has failed, the replicas there still work.
+        for (node, host) in hosts.iter_mut().filter(|(_, it)| it.state == HostState::Gone) {
+            if !self.is_connected(node) && shards.values().any(|led| led.connected.contains(node)) {
+                host.state = HostState::Resting;
+            }
+        }
         for (node, _) in marks.keys() {
             if let Some(host) = hosts.get_mut(node).filter(|it| it.state == HostState::Available) {
                 host.state = HostState::Resting;
             }
         }
-        Survey { hosts, shards }
+        Survey { hosts, shards, rebuilding }
     }
 
     /// Makes the leader of `main` follow the table now. Otherwise it finds the first store at its next check.

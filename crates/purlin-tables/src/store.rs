@@ -83,13 +83,16 @@ impl Group {
 
     #[purlin_macros::compiled_once]
     pub(crate) async fn send(&self, command: Vec<u8>) -> Result<Reply, TableError> {
-        if let Some(recovery) = self.handles.unchecked() {
-            self.check_handles(recovery).await?;
-        }
         let reply = match self.opened().await? {
             Store::Embedded(store) => store.execute(command).await?,
             #[cfg(feature = "replicated")]
-            Store::Replicated(store) => store.0.execute(command).await?,
+            Store::Replicated(store) => {
+                let recovery = store.0.group().last_recovery();
+                if self.handles.last_recovery() > self.handles.checked() {
+                    self.check_handles().await?;
+                }
+                store.0.execute_after(recovery, command).await?
+            }
         };
         let reply: Result<Reply, Rejection> = postcard::from_bytes(&reply)
             .map_err(|why| StoreError::Unknown(format!("cannot decode the reply: {why}")))?;
@@ -102,15 +105,19 @@ impl Group {
         question: &Question<'_>,
         age: Freshness,
     ) -> Result<Answer, TableError> {
-        if let Some(recovery) = self.handles.unchecked() {
-            self.check_handles(recovery).await?;
+        let checked = self.handles.checked();
+        let answer = self.ask_store(question, age).await;
+        // The read itself may have revealed a recovery.
+        if self.handles.last_recovery() > checked && !matches!(answer, Err(TableError::Store(_))) {
+            self.check_handles().await?;
         }
-        self.ask_store(question, age).await
+        answer
     }
 
-    /// Fails if `recovery` has lost a table that is open here, because the caller may have used its id.
+    /// Fails if a recovery has lost a table that is open here, because the caller may have used its id.
     #[purlin_macros::compiled_once]
-    async fn check_handles(&self, recovery: u64) -> Result<(), TableError> {
+    async fn check_handles(&self) -> Result<(), TableError> {
+        let recovery = self.handles.last_recovery();
         let Answer::Tables(all, _) = self.ask_store(&Question::List, Freshness::LATEST).await?
         else {
             return Err(TableError::unreadable());

@@ -316,7 +316,7 @@ impl Tables {
             turns: Arc::default(),
             handles: crate::store::Handles::new(match &self.inner.source {
                 #[cfg(feature = "replicated")]
-                Source::Replicated(manager) => manager.announced_recoveries(),
+                Source::Replicated(manager) => manager.last_recovery(),
                 _ => Arc::default(),
             }),
             step_rows: self.inner.step_rows,

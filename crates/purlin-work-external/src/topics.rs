@@ -163,14 +163,16 @@ pub fn publish_endings(work: &Work, pubsub: &PubSub, is_shared: bool) -> BoxFutu
     let (work, pubsub) = (work.clone(), pubsub.clone());
     let since_ms = work.clock().wall().as_millis();
     Box::pin(async move {
-        let mut after = 0;
+        let (mut after, mut published_ms) = (0, 0);
         loop {
-            let Ok((cursor, endings)) = next_endings(&work, after, since_ms).await else {
+            let Ok((cursor, endings)) = next_endings(&work, after, since_ms, published_ms).await
+            else {
                 sleep(RETRY_DELAY).await;
                 continue;
             };
             after = cursor;
             for (event, job) in endings {
+                published_ms = event.at;
                 let (topic, message) = announcement(&event, job.as_ref());
                 let published = match is_shared {
                     true => {
@@ -191,7 +193,8 @@ pub fn publish_endings(work: &Work, pubsub: &PubSub, is_shared: bool) -> BoxFutu
 async fn next_endings(
     work: &Work,
     after: u64,
-    since_ms: u64,
+    mut since_ms: u64,
+    published_ms: u64,
 ) -> Result<(u64, Vec<(JobEvent, Option<JobView>)>), WorkError> {
     let query = Query::Events { after: Some(after), limit: BATCH_MAX.into() };
     let QueryResult::Events(page) = work.poll(query, POLL_WITHIN).await? else {
@@ -206,11 +209,17 @@ async fn next_endings(
             vec![],
         ));
     } else if page.gap && after > 0 {
-        tracing::warn!("this node fell behind, and does not publish the endings of some jobs");
+        tracing::warn!(
+            "this node fell behind or a group was recovered: some endings of jobs may not be published"
+        );
+        // After a recovery, events that this node has published can return with new numbers.
+        since_ms = since_ms.max(published_ms + 1);
     }
     let cursor = page.events.last().map_or(page.latest, |event| event.number);
     let events = page.events.into_iter().filter(|it| it.state.is_ended() && it.at >= since_ms);
     let mut endings: Vec<_> = events.map(|event| (event, None)).collect();
+    // Each node must derive the same idempotency key, also if it has not learned of a recovery yet.
+    endings.iter_mut().for_each(|(event, _)| event.number -= page.offset);
     let mut ids: Vec<_> = endings.iter().map(|(event, _)| event.id).collect();
     while !ids.is_empty()
         && let QueryResult::Ended { jobs, .. } = work.query(Query::Ended(ids.clone())).await?

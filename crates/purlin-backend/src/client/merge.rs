@@ -30,6 +30,8 @@ type Done = Result<(u64, Bytes), StoreError>;
 pub(super) struct Merger(mpsc::Sender<Waiting>);
 
 struct Waiting {
+    /// The last recovery that was known when the command was made.
+    recovery: u64,
     command: Vec<u8>,
     since: Instant,
     span: Span,
@@ -46,14 +48,15 @@ impl Merger {
     pub(super) async fn execute<M: Merging>(
         &self,
         group: &Group<OnDisk<M>>,
+        recovery: u64,
         command: Vec<u8>,
     ) -> Done {
         let since = Instant::now();
         if command.len() > COMMAND_BYTES_MAX {
-            return Box::pin(send(group, command, since)).await;
+            return Box::pin(send(group, recovery, command, since)).await;
         }
         let (done, reply) = oneshot::channel();
-        let waiting = Waiting { command, since, span: Span::current(), done };
+        let waiting = Waiting { recovery, command, since, span: Span::current(), done };
         self.0.send(waiting).await.map_err(|_stopped| StoreError::Closed)?;
         reply.await.map_err(|_stopped| StoreError::Unknown("the node has stopped".to_owned()))?
     }
@@ -80,14 +83,19 @@ async fn run<M: Merging>(group: Group<OnDisk<M>>, mut queue: mpsc::Receiver<Wait
     }
 }
 
-async fn send<M: Merging>(group: &Group<OnDisk<M>>, command: Vec<u8>, since: Instant) -> Done {
+async fn send<M: Merging>(
+    group: &Group<OnDisk<M>>,
+    recovery: u64,
+    command: Vec<u8>,
+    since: Instant,
+) -> Done {
     let within = REQUEST_TIMEOUT.saturating_sub(since.elapsed());
-    let done = group.command(&command.into(), within).await.map_err(convert)?;
+    let done = group.command_after(recovery, &command.into(), within).await.map_err(convert)?;
     Ok((done.index, Vec::from(done.reply).into()))
 }
 
 async fn send_all<M: Merging>(group: &Group<OnDisk<M>>, all: Vec<Waiting>) {
-    let since = all[0].since;
+    let (since, recovery) = (all[0].since, all.iter().map(|it| it.recovery).min().unwrap_or(0));
     let (mut commands, callers): (Vec<_>, Vec<_>) =
         all.into_iter().map(|it| (it.command, it.done)).unzip();
     let is_merged = commands.len() > 1;
@@ -95,7 +103,7 @@ async fn send_all<M: Merging>(group: &Group<OnDisk<M>>, all: Vec<Waiting>) {
         true => M::merge(commands.into_iter().map(Bytes::from).collect()),
         false => commands.remove(0),
     };
-    let done = send(group, command, since).await;
+    let done = send(group, recovery, command, since).await;
     let replies = match &done {
         Ok((_, reply)) if is_merged => M::split(reply).unwrap_or_default(),
         _ => Vec::new(),

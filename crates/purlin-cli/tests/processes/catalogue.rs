@@ -558,3 +558,18 @@ fn a_recovery_does_not_report_the_shards_that_a_missed_reshard_has_replaced() {
     assert!(code == Some(0) && !text.contains("shards remove"), "{text}");
     wait_for(&cluster, 1, "kv get a --store orders", 0, "one");
 }
+
+#[test]
+fn two_removals_at_once_both_end() {
+    let cluster = &filled(5);
+    std::thread::scope(|scope| {
+        for (node, line) in [(1, "drain n4 --remove"), (2, "drain n5 --remove")] {
+            scope.spawn(move || {
+                let (code, text) = run(cluster, node, line);
+                assert_eq!(code, Some(0), "{line}: {text}");
+            });
+        }
+    });
+    wait_for(cluster, 1, "status", 0, "tolerates 1 failure");
+    assert_has_all_data(cluster, 1);
+}

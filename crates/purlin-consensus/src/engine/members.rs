@@ -22,6 +22,7 @@ use super::{
     identity,
     types::{CommittedLeaderId, MemberNode, Membership, Types},
 };
+use crate::{Raft, placement::Members};
 
 /// How long to wait for a new member to report its log number.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -74,11 +75,12 @@ impl Engine {
         self.0.rpc.rpc().authorizer().check(name, action)
     }
 
-    /// Makes `voters` and `learners` the members.
+    /// Makes `voters` and `learners` the members, unless the present ones differ from `replaces`.
     pub(crate) async fn change(
         &self,
         voters: &BTreeSet<NodeName>,
         learners: &BTreeSet<NodeName>,
+        replaces: Option<&Members>,
     ) -> Result<(), ChangeError> {
         let term = self.own_term_applied().await.map_err(ChangeError::Propose)?;
         let members = {
@@ -88,6 +90,7 @@ impl Engine {
         // Current members are exempt, so that those without a grant can be removed one by one.
         let (current, refused) =
             (self.status(), |why: Denial| ChangeError::Refused(why.to_string()));
+        self.check_unchanged(replaces, &BTreeSet::new())?;
         for voter in voters.iter().filter(|name| !current.voters.contains(*name)) {
             self.authorize(voter, Action::Vote).map_err(refused)?;
         }
@@ -98,8 +101,11 @@ impl Engine {
         if *voters != current.voters {
             self.check_majority_replies(voters, &ids).await?;
         }
+        let mut added_names = BTreeSet::new();
         // New voters first catch up as learners, because a lagging voter would delay commits.
         for (new, id) in ids.iter().filter(|(_, id)| members.get_node(id).is_none()) {
+            self.check_unchanged(replaces, &added_names)?;
+            added_names.insert(new.clone());
             let catches_up = voters.contains(new);
             let added = self.add(term, *id, new, catches_up).await;
             self.changed(added, &members).await?;
@@ -107,6 +113,7 @@ impl Engine {
         let voting: BTreeSet<u64> = voters.iter().map(|name| ids[name]).collect();
         if *members.get_joint_config() != [voting.clone()] {
             self.majority_caught_up(&voting).await;
+            self.check_unchanged(replaces, &added_names)?;
             let changed = self.step(term, ChangeMembers::ReplaceAllVoters(voting)).await;
             self.changed(changed, &members).await?;
         }
@@ -118,6 +125,21 @@ impl Engine {
             self.changed(removed, &members).await?;
         }
         Ok(())
+    }
+
+    /// Refuses a step unless the members are still `replaces`, with the learners that this change has `added`.
+    fn check_unchanged(
+        &self,
+        replaces: Option<&Members>,
+        added: &BTreeSet<NodeName>,
+    ) -> Result<(), ChangeError> {
+        let now = self.status();
+        match replaces
+            .is_none_or(|it| it.voters == now.voters && &it.learners | added == now.learners)
+        {
+            true => Ok(()),
+            false => Err(ChangeError::Refused(Raft::MEMBERS_CHANGED.to_owned())),
+        }
     }
 
     /// Refuses `voters` unless a majority of them replies. Once such a change is in the log, the

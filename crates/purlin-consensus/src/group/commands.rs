@@ -4,13 +4,14 @@ use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::MutexGuard;
 use purlin_cluster::MemberCallError;
 use purlin_core::{NodeName, Outcome, backoff::Backoff};
 use purlin_net::{policy::Denial, rpc::Method};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::GroupState;
+use super::{GroupState, recoveries::refused_for};
 use crate::{
     engine::{ProposeError, Proposed},
     error::CommandError,
@@ -90,7 +91,7 @@ struct SlotGuard<'a> {
 
 impl Drop for SlotGuard<'_> {
     fn drop(&mut self) {
-        if let Some(slots) = self.group_state.slots.lock().as_mut()
+        if let Some((_, slots)) = self.group_state.slots.lock().as_mut()
             && slots.session() == self.slot.session
         {
             slots.answered(self.slot.seq);
@@ -103,31 +104,45 @@ impl GroupState {
     /// Submits `request` and returns its log index and reply.
     ///
     /// If `is_repeatable` is set, retries when the outcome is unknown.
-    pub(crate) async fn submit(
+    pub(crate) fn submit(
         &self,
+        request: &[u8],
+        deadline: Instant,
+        is_repeatable: bool,
+    ) -> impl Future<Output = Result<(u64, Response), CommandError>> {
+        self.submit_after(self.recoveries.last(), request, deadline, is_repeatable)
+    }
+
+    /// As [`Self::submit`], for a request that was made with knowledge of `recovery`.
+    async fn submit_after(
+        &self,
+        recovery: u64,
         request: &[u8],
         deadline: Instant,
         is_repeatable: bool,
     ) -> Result<(u64, Response), CommandError> {
         // The future of the retries has several kilobytes, so the leader's own commands avoid it.
-        let mut proposed = self.try_propose(request);
+        let mut proposed = self.try_propose(recovery, request);
         if let Some(proposed) = &mut proposed
             && let Some(applied) =
                 proposed.applied_by(deadline.min(Instant::now() + WATCH_AFTER)).await
         {
             return decoded(applied, false);
         }
-        self.submit_with_retries(request, proposed, deadline, is_repeatable).await
+        self.submit_with_retries(recovery, request, proposed, deadline, is_repeatable).await
     }
 
-    fn try_propose(&self, request: &[u8]) -> Option<Proposed> {
-        self.engine().filter(|_| !self.has_ended() && !self.has_left())?.try_propose(request)
+    fn try_propose(&self, recovery: u64, request: &[u8]) -> Option<Proposed> {
+        let may_propose =
+            !self.has_ended() && !self.has_left() && recovery >= self.required_recovery();
+        self.engine().filter(|_| may_propose)?.try_propose(request)
     }
 
-    /// As [`Self::submit`]. `proposed` is the first attempt, if that has begun.
+    /// As [`Self::submit_after`]. `proposed` is the first attempt, if that has begun.
     #[purlin_macros::compiled_once]
     async fn submit_with_retries(
         &self,
+        recovery: u64,
         request: &[u8],
         proposed: Option<Proposed>,
         deadline: Instant,
@@ -144,7 +159,8 @@ impl GroupState {
             if proposed.is_none() && self.has_left() {
                 return Err(if is_unknown { CommandError::Unknown } else { self.left() });
             }
-            let result = self.attempt(request, proposed.take(), attempt, deadline, is_repeatable);
+            let result =
+                self.attempt(recovery, request, proposed.take(), attempt, deadline, is_repeatable);
             let last = match result.await {
                 Ok(applied) => return decoded(applied, is_unknown),
                 Err(AttemptError::Unknown) if is_repeatable => {
@@ -210,6 +226,7 @@ impl GroupState {
 
     async fn attempt(
         &self,
+        recovery: u64,
         request: &[u8],
         proposed: Option<Proposed>,
         attempt: usize,
@@ -232,9 +249,10 @@ impl GroupState {
             let result = match (proposed, self.engine()) {
                 (Some(proposed), _) => tokio::time::timeout_at(ends, proposed.answer()).await,
                 (None, Some(engine)) if target == self.me => {
+                    self.check_not_outdated(recovery, self.required_recovery())?;
                     tokio::time::timeout_at(ends, pin!(engine.propose(request))).await
                 }
-                _ => return self.forward(PROPOSE, &target, request, ends).await,
+                _ => return self.forward(recovery, PROPOSE, &target, request, ends).await,
             };
             result.map_err(|_late| AttemptError::Unknown)?.map_err(|it| self.refused(it, &target))
         });
@@ -330,25 +348,40 @@ impl GroupState {
                 turn.map_err(|error| self.refused(error, &target))
             }
             _ => {
-                let turn = pin!(self.forward(TURN, &target, &[], deadline));
+                let turn = pin!(self.forward(0, TURN, &target, &[], deadline));
                 let turn = self.unless_replaced(&target, followed, turn).await;
                 turn.ok_or(AttemptError::Unknown)?.map(drop)
             }
         }
     }
 
+    /// Ends a command that was made with knowledge of the recovery `known`, if the group requires a later one.
+    fn check_not_outdated(&self, known: u64, required: u64) -> Result<(), AttemptError> {
+        match self.recoveries.of_command(known) >= required {
+            true => Ok(()),
+            false => Err(AttemptError::Final(self.no_leader())),
+        }
+    }
+
     async fn forward(
         &self,
+        recovery: u64,
         method: Method<(), ()>,
         to: &NodeName,
         request: &[u8],
         deadline: Instant,
     ) -> Result<(u64, Bytes), AttemptError> {
-        let reply = self.call(method, to, deadline, request).await;
+        let reply = self
+            .call_after(self.recoveries.of_command(recovery), method, to, deadline, request)
+            .await;
         let forwarded = match reply {
             Ok(reply) => postcard::from_bytes(&reply),
             Err(MemberCallError::Call(error)) if let Some(denial) = Denial::of(&error) => {
                 return Err(AttemptError::Final(CommandError::Denied(denial.to_string())));
+            }
+            Err(MemberCallError::Call(error)) if let Some(required) = refused_for(&error) => {
+                self.check_not_outdated(recovery, required)?;
+                return Err(AttemptError::Retryable(self.no_leader()));
             }
             Err(error) => {
                 self.hint.lock().take();
@@ -389,13 +422,14 @@ impl GroupState {
     /// Submits a command in this node's session, so that retries apply it only once.
     pub(super) async fn submit_once(
         &self,
+        recovery: u64,
         build: impl Fn(Option<Slot>) -> Bytes,
         deadline: Instant,
     ) -> Result<(u64, Response), CommandError> {
         loop {
             let slot = self.slot(deadline).await?;
             let used = SlotGuard { group_state: self, slot };
-            let result = self.submit(&build(Some(slot)), deadline, true).await;
+            let result = self.submit_after(recovery, &build(Some(slot)), deadline, true).await;
             match result {
                 // The idle session expired and the command was not done. See `submit`.
                 Ok((_, Response::NoSession)) => {
@@ -418,16 +452,23 @@ impl GroupState {
 
     fn forget(&self, session: u64) {
         let mut slots = self.slots.lock();
-        if slots.as_ref().is_some_and(|slots| slots.session() == session) {
+        if slots.as_ref().is_some_and(|(_, slots)| slots.session() == session) {
             *slots = None;
         }
+    }
+
+    /// Returns this node's session, unless this node has learned of a recovery since it was opened.
+    fn current_session(&self) -> MutexGuard<'_, Option<(u64, ClientSession)>> {
+        let mut session = self.slots.lock();
+        session.take_if(|(recovery, _)| *recovery < self.recoveries.last());
+        session
     }
 
     /// Allocates a sequence number in this node's session.
     async fn slot(&self, deadline: Instant) -> Result<Slot, CommandError> {
         loop {
             let freed = self.freed.notified();
-            let taken = self.slots.lock().as_mut().map(ClientSession::take);
+            let taken = self.current_session().as_mut().map(|(_, slots)| slots.take());
             match taken {
                 Some(Some(slot)) => return Ok(slot),
                 Some(None) => {}
@@ -452,17 +493,19 @@ impl GroupState {
             return Ok(());
         }
         let ttl_ms = u64::try_from(SESSION_TTL.as_millis()).unwrap_or(u64::MAX);
-        let request = Request::Open { ttl_ms }.encode();
+        let (request, recovery) = (Request::Open { ttl_ms }.encode(), self.recoveries.last());
         // Safe to retry: a duplicate session expires on its own.
-        match self.submit(&request, deadline, true).await {
+        match self.submit_after(recovery, &request, deadline, true).await {
             Ok((_, Response::Opened { session })) => {
-                *self.slots.lock() = Some(ClientSession::new(session));
+                *self.slots.lock() = Some((recovery, ClientSession::new(session)));
                 Ok(())
             }
             Ok((_, Response::SessionsFull { limit })) => Err(CommandError::SessionsFull(limit)),
             Ok((_, other)) => Err(CommandError::ReplyLost(format!(
                 "unexpected response to opening a session: {other:?}"
             ))),
+            // The caller tries again, because the command itself may know of the recovery.
+            Err(_) if recovery < self.recoveries.last() && Instant::now() < deadline => Ok(()),
             // The command itself was not sent.
             Err(CommandError::Unknown) => Err(self.no_leader()),
             Err(error) => Err(error),

@@ -6,14 +6,14 @@ use futures_util::{StreamExt as _, stream};
 use purlin_cluster::{Member, MemberCallError, MembersRpc, Selector};
 use purlin_core::NodeName;
 use purlin_net::{
-    PartitionKey,
+    Capabilities, PartitionKey,
     policy::Action,
     rpc::{CallOptions, Method},
 };
 use purlin_ring::Bucket;
 use tokio::time::Instant;
 
-use super::{GroupState, READ_INDEX, ReadIndexReply};
+use super::{GroupState, READ_INDEX, ReadIndexReply, recoveries::refused_for};
 use crate::engine::{Engine, wire};
 
 /// Timeout for asking a member for the leader or for its free disk space.
@@ -135,8 +135,20 @@ impl GroupState {
         of.get(turn % of.len().max(1)).cloned()
     }
 
-    pub(crate) async fn call(
+    pub(crate) fn call(
         &self,
+        method: Method<(), ()>,
+        to: &NodeName,
+        deadline: Instant,
+        body: &[u8],
+    ) -> impl Future<Output = Result<Vec<u8>, MemberCallError>> {
+        self.call_after(self.recoveries.last(), method, to, deadline, body)
+    }
+
+    /// As [`GroupState::call`], for a request that was made with knowledge of `recovery`.
+    pub(super) async fn call_after(
+        &self,
+        recovery: u64,
         method: Method<(), ()>,
         to: &NodeName,
         deadline: Instant,
@@ -146,10 +158,15 @@ impl GroupState {
         let within = deadline.saturating_duration_since(Instant::now());
         let options = CallOptions { within, key: PartitionKey(self.id), ..CallOptions::default() };
         let call = self.rpc.rpc().call_raw(&peer, method.id(), options, |into| {
+            if recovery > 0 && peer.supports(Capabilities::RECOVERIES) {
+                into.encode(&(wire::RECOVERY_MARK, recovery));
+            }
             into.encode(&wire::Header { group: self.id });
             into.put(body);
         })?;
-        Ok(call.await?)
+        Ok(call
+            .await
+            .inspect_err(|error| self.recoveries.learn(refused_for(error).unwrap_or(0)))?)
     }
 
     /// Returns the highest machine version that all members support, or `None` if any fails to

@@ -194,8 +194,8 @@ impl Raft {
         voters: BTreeSet<NodeName>,
         log: &SharedLog,
     ) -> GroupState {
-        let (me, rpc) = (self.0.me.clone(), self.0.rpc.clone());
-        GroupState::new(name.to_owned(), id, me, voters, rpc, log.health(), None)
+        let (recoveries, rpc) = (self.0.recoveries.clone(), self.0.rpc.clone());
+        GroupState::new(name.to_owned(), id, recoveries, voters, rpc, log.health(), None)
     }
 }
 

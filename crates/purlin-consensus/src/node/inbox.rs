@@ -7,15 +7,15 @@ use std::{
 
 use bytes::Bytes;
 use purlin_core::Instant;
-use purlin_net::policy::Action;
 use purlin_net::rpc::{RawHandler, RawRequest, Rejection};
+use purlin_net::{Capabilities, policy::Action};
 
 use super::{
     Inner, Raft, admission, ending,
     management::{ManageReply, ManageRequest, execute},
 };
 use crate::{
-    engine::{ProposeError, wire},
+    engine::{Engine, ProposeError, wire},
     group::{ProposeReply, QueryMode, ReadIndexReply},
 };
 
@@ -57,7 +57,8 @@ impl RawHandler for Inbox {
                 responder.reject(&Rejection::here(why));
             }
         };
-        let (head, body) = match wire::take_header(request.body) {
+        let (recovery, message) = wire::take_recovery(request.body);
+        let (head, body) = match wire::take_header(message) {
             Ok(taken) => taken,
             Err(error) => return reject(&mut request, error.to_string()),
         };
@@ -87,6 +88,13 @@ impl RawHandler for Inbox {
             }
             return reject(&mut request, format!("no group {:016x} here", head.group));
         };
+        let is_command = matches!(self.kind, RequestKind::Propose);
+        if (is_command || matches!(self.kind, RequestKind::Query | RequestKind::Index))
+            && request.peer.supports(Capabilities::RECOVERIES)
+            && let Err(rejection) = group_state.check_recovery(recovery, is_command)
+        {
+            return refuse_outdated(&engine, request, is_command, &rejection);
+        }
         match self.kind {
             RequestKind::Member(kind) => engine.receive(kind, body, request),
             RequestKind::Propose => {
@@ -105,7 +113,7 @@ impl RawHandler for Inbox {
                     ProposeReply::from(turn.map(|()| (0, Bytes::new())))
                 });
             }
-            RequestKind::Manage => match postcard::from_bytes::<ManageRequest>(body) {
+            RequestKind::Manage => match ManageRequest::decode(body) {
                 Ok(operation) => {
                     let within = self.left(&request);
                     let sender = request.peer.name().clone();
@@ -149,5 +157,19 @@ impl RawHandler for Inbox {
                 });
             }
         }
+    }
+}
+
+/// A follower redirects a command instead, because the recovery may not concern its leader.
+fn refuse_outdated(
+    engine: &Engine,
+    mut request: RawRequest<'_, '_>,
+    is_command: bool,
+    rejection: &Rejection,
+) {
+    let Some(responder) = request.responder.take() else { return };
+    match engine.leader().filter(|leader| is_command && leader != engine.me()) {
+        None => responder.reject(rejection),
+        leader => drop(responder.reply(|into| into.encode(&ProposeReply::NotLeader(leader)))),
     }
 }

@@ -22,7 +22,7 @@ pub(super) async fn remove_member(engine: &Engine, name: &NodeName) -> ManageRep
             "{name} is the only voter of this group: end it instead"
         ));
     }
-    engine.change(&voters, &learners).await.into()
+    engine.change(&voters, &learners, None).await.into()
 }
 
 impl Raft {

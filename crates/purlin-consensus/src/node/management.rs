@@ -39,6 +39,9 @@ pub(super) enum ManageRequest {
     Members {
         voters: BTreeSet<NodeName>,
         learners: BTreeSet<NodeName>,
+        /// The members that the change replaces. It follows the request, where earlier releases ignore it.
+        #[serde(skip)]
+        replaces: Option<Members>,
     },
     Transfer {
         to: NodeName,
@@ -59,6 +62,21 @@ pub(super) enum ManageRequest {
 }
 
 impl ManageRequest {
+    fn encode(&self) -> postcard::Result<Vec<u8>> {
+        match self {
+            Self::Members { replaces: Some(members), .. } => postcard::to_stdvec(&(self, members)),
+            _ => postcard::to_stdvec(self),
+        }
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> postcard::Result<Self> {
+        let (mut request, rest) = postcard::take_from_bytes::<Self>(bytes)?;
+        if let Self::Members { replaces, .. } = &mut request {
+            *replaces = postcard::from_bytes(rest).ok();
+        }
+        Ok(request)
+    }
+
     /// Whether the member policy must grant `vote` to `sender`. A learner may readmit or remove
     /// itself.
     pub(super) fn needs_vote(&self, sender: &NodeName) -> bool {
@@ -144,8 +162,8 @@ pub(super) async fn execute(
 ) -> ManageReply {
     let done = async {
         match operation {
-            ManageRequest::Members { voters, learners } => {
-                engine.change(voters, learners).await.into()
+            ManageRequest::Members { voters, learners, replaces } => {
+                engine.change(voters, learners, replaces.as_ref()).await.into()
             }
             ManageRequest::Readmit { name, log } => engine.readmit(name, *log).await.into(),
             ManageRequest::Transfer { to } => transfer_leadership(engine, to).await,
@@ -286,6 +304,24 @@ impl Raft {
         learners: &BTreeSet<NodeName>,
         within: Duration,
     ) -> Result<(), ManageError> {
+        self.replace_members(name, None, voters, learners, within).await
+    }
+
+    /// The refusal of [`Raft::replace_members`] for a group with other members.
+    #[doc(hidden)]
+    pub const MEMBERS_CHANGED: &str = "the members of the group have changed meanwhile";
+
+    /// As [`Raft::set_members`], but only if the group still has the members `replaces`. A step that was planned
+    /// before a removal would otherwise add the removed node again. A refused change may have added learners.
+    #[doc(hidden)]
+    pub async fn replace_members(
+        &self,
+        name: &str,
+        replaces: Option<Members>,
+        voters: &BTreeSet<NodeName>,
+        learners: &BTreeSet<NodeName>,
+        within: Duration,
+    ) -> Result<(), ManageError> {
         let refused = |error: GroupError| ManageError::Refused(error.to_string());
         check_voters(name, &voters.union(learners).cloned().collect()).map_err(refused)?;
         if voters.is_empty() {
@@ -297,7 +333,7 @@ impl Raft {
             )));
         }
         let (voters, learners) = (voters.clone(), learners.clone());
-        self.manage(name, ManageRequest::Members { voters, learners }, within).await
+        self.manage(name, ManageRequest::Members { voters, learners, replaces }, within).await
     }
 
     /// Transfers leadership of group `name` to the voter `to` and waits until it is the leader. Any
@@ -349,8 +385,7 @@ impl Raft {
     ) -> Result<ManageReply, ManageError> {
         let deadline = tokio::time::Instant::now() + within;
         let group_state = self.group_state(name)?;
-        let body = postcard::to_stdvec(operation)
-            .map_err(|error| ManageError::Refused(error.to_string()))?;
+        let body = operation.encode().map_err(|error| ManageError::Refused(error.to_string()))?;
         let mut backoff = BACKOFF;
         for attempt in 0.. {
             let manage_reply =

@@ -177,6 +177,7 @@ impl Raft {
             registrar.before_recovery().await;
         }
         group_state.forget_session();
+        group_state.end_exemption();
         let mark = self.0.rng.lock().next_u64();
         let machine = engine.applied().status().0;
         let requests = self.0.registrar.get().map(|it| it.after_recovery(name, machine));

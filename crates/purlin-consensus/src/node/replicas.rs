@@ -2,7 +2,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::atomic::Ordering,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -78,6 +81,8 @@ pub struct Replica {
     pub learners: BTreeSet<NodeName>,
     /// Whether its file of rows is known to be damaged.
     pub is_damaged: bool,
+    /// The first voters, if the log is blank and its node is one of them.
+    pub founders: BTreeSet<NodeName>,
 }
 
 /// What one node does in the recovery of a group. Nodes send it to each other.
@@ -118,6 +123,7 @@ fn replica_of(engine: &Engine) -> Replica {
         voters: members.voters,
         learners: status.learners,
         is_damaged: engine.damage().is_some(),
+        founders: BTreeSet::new(),
     }
 }
 
@@ -128,9 +134,20 @@ impl Raft {
         self.0.registrar.get_or_init(|| registrar);
     }
 
-    /// Ends the use of this node's client sessions, because a recovery follows.
-    pub fn forget_sessions(&self) {
-        self.0.groups.read().values().for_each(|running| running.group_state.forget_session());
+    /// Returns the number behind `Group::last_recovery`. It must only be raised.
+    #[must_use]
+    pub fn last_recovery(&self) -> &Arc<AtomicU64> {
+        &self.0.recoveries.last
+    }
+
+    /// Raises [`Raft::last_recovery`] to a `recovery` that has not changed any group yet.
+    pub fn expect_recovery(&self, recovery: u64) {
+        if recovery > self.0.recoveries.last() {
+            let groups =
+                Vec::from_iter(self.0.groups.read().values().map(|it| Arc::clone(&it.group_state)));
+            groups.iter().for_each(|group| group.exempt_if_leading(recovery));
+            self.0.recoveries.learn(recovery);
+        }
     }
 
     /// Returns this node's copies of the groups that it has opened.
@@ -153,6 +170,11 @@ impl Raft {
             let replica = match self.engine(name) {
                 // Without its snapshot, the log counts as blank.
                 _ if self.is_unusable(id.0) => Replica { is_open: true, ..Replica::default() },
+                Ok(engine) if engine.last().is_none() => {
+                    let founders =
+                        self.0.groups.read().get(&id.0).and_then(|it| it.founders.clone());
+                    Replica { founders: founders.unwrap_or_default(), ..replica_of(&engine) }
+                }
                 Ok(engine) => replica_of(&engine),
                 Err(_) if self.has_ended(id.0) => return None,
                 Err(_) => {

@@ -187,16 +187,30 @@ impl Catalogue {
     /// Returns `group` when its move has ended.
     async fn move_group(self, group: String, (voters, learners): (Names, Names)) -> String {
         let raft = &self.0.raft;
+        let members = || raft.status_of(&group).map(|it| Members::of(&self.0.me, it).listed());
         let moved = async {
+            let mut before = members();
             raft.confirm_majority(&group, 2 * PAUSE).await?;
+            // A log without a vote may receive no entries, and so list outdated members for good.
+            let votes =
+                raft.stored_replicas(std::slice::from_ref(&group)).values().any(|it| it.votes);
             // A new learner that does not run the store would block the change of the voters.
-            if let Some(now) = raft.status_of(&group).filter(|it| it.voters != voters) {
+            if let Some(now) = before.clone().filter(|it| it.voters != voters) {
                 let present = &learners & &(&now.voters | &now.learners);
                 if present != learners {
-                    raft.set_members(&group, &voters, &present, MOVE_WITHIN).await?;
+                    raft.replace_members(
+                        &group,
+                        votes.then_some(now),
+                        &voters,
+                        &present,
+                        MOVE_WITHIN,
+                    )
+                    .await?;
+                    before = members().filter(|it| it.voters == voters).or(before);
                 }
             }
-            raft.set_members(&group, &voters, &learners, MOVE_WITHIN).await
+            raft.replace_members(&group, before.filter(|_| votes), &voters, &learners, MOVE_WITHIN)
+                .await
         };
         match Box::pin(moved).await {
             Ok(()) => tracing::info!(group, ?voters, "a group now has the voters of main"),
@@ -249,7 +263,7 @@ impl Catalogue {
             Some(Wanted { step: [before, after], .. })
                 if now.is_joint && now.voters == before | after =>
             {
-                return self.set_members(&group, after, &now.learners).await;
+                return self.set_members(&group, &now, after, &now.learners).await;
             }
             _ if now.is_joint => return Ok(()),
             Some(it) if !it.step.contains(&now.voters) => {
@@ -259,7 +273,9 @@ impl Catalogue {
                 return self.continue_move(&group, &now, &hosts, (it, copy)).await;
             }
             Some(Wanted { step: [before, _], .. }) if !now.learners.is_disjoint(before) => {
-                return self.set_members(&group, &now.voters, &(&now.learners - before)).await;
+                return self
+                    .set_members(&group, &now, &now.voters, &(&now.learners - before))
+                    .await;
             }
             Some(it) if !is_managed && now.voters.len() >= it.size => {
                 return self.want(copy, &group, None).await;
@@ -351,13 +367,13 @@ impl Catalogue {
         match next_step(&moving, &own, &hosts) {
             None => Ok(()),
             Some(Step::Change(voters, learners)) => {
-                self.set_members(group, &voters, &(&learners | &others)).await
+                self.set_members(group, now, &voters, &(&learners | &others)).await
             }
             Some(Step::Transfer(to)) => {
                 self.0.raft.transfer(group, &to, STEP_WITHIN).await.map_err(|it| it.to_string())
             }
             Some(Step::Record(_)) => {
-                self.set_members(group, &now.voters, &others).await?;
+                self.set_members(group, now, &now.voters, &others).await?;
                 self.want(copy, group, Some(Wanted::growing(wanted.size, now.voters.clone()))).await
             }
         }
@@ -366,13 +382,20 @@ impl Catalogue {
     async fn set_members(
         &self,
         group: &str,
+        now: &Members,
         voters: &Names,
         learners: &Names,
     ) -> Result<(), String> {
         let learners = learners - voters;
-        Box::pin(self.0.raft.set_members(group, voters, &learners, STEP_WITHIN))
-            .await
-            .map_err(|it| it.to_string())
+        Box::pin(self.0.raft.replace_members(
+            group,
+            Some(now.listed()),
+            voters,
+            &learners,
+            STEP_WITHIN,
+        ))
+        .await
+        .map_err(|it| it.to_string())
     }
 
     /// Replaces what is wanted, unless a removal or a recovery has changed it since `copy` was read.

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, ops::Range};
 
 use super::{
-    RECOVERED_KEY, VERSION_KEY, Write,
+    ANNOUNCED_KEY, RECOVERED_KEY, VERSION_KEY, Write,
     record::{self, Record},
 };
 
@@ -66,6 +66,10 @@ impl LocalCopy {
 
     pub(super) fn value(&self, key: &str) -> Option<&str> {
         self.entries.get(key).map(|(_, value)| value.as_str())
+    }
+
+    pub(super) fn last_recovery(&self) -> u64 {
+        self.value(ANNOUNCED_KEY).and_then(|it| it.parse().ok()).unwrap_or(0)
     }
 
     pub(super) fn lost_revisions(&self) -> Option<Range<u64>> {

@@ -9,7 +9,6 @@
 //! stop when they meet a voter of the earlier cluster.
 
 use std::{
-    any::Any,
     collections::BTreeMap,
     sync::{Arc, Weak, atomic::Ordering},
     time::Duration,
@@ -22,7 +21,7 @@ use purlin_host::{Alarm, BoxError, BoxFuture, DataDir};
 use tokio::time::sleep;
 
 use super::{
-    Catalogue, Inner, MAIN, RECOVERED_KEY, VERSION_KEY, Wanted, Write,
+    ANNOUNCED_KEY, Catalogue, Inner, MAIN, RECOVERED_KEY, VERSION_KEY, Wanted, Write,
     copy::{Entries, LocalCopy},
     put,
     record::{self, Record},
@@ -45,9 +44,8 @@ const SET_ASIDE: &str = "this node belongs to a second founding of the cluster, 
                          groups: move its data directory aside to keep that data, list other members in \
                          cluster.seeds, and start it again";
 
-/// Encodes the requests that raise a machine's counters above the given number. The second part is the
-/// `fn(u64) -> Vec<M::Command>` that it uses.
-pub(super) type Raise = (Box<dyn Fn(u64) -> Vec<Bytes> + Send>, Box<dyn Any + Send>);
+/// Encodes the requests that raise a machine's counters above the given number.
+pub(super) type Raise = Box<dyn Fn(u64) -> Vec<Bytes> + Send>;
 
 /// Encodes `commands`, after the upgrade to the version that they need.
 fn requests<M: Machine>(commands: &[M::Command]) -> Vec<Bytes> {
@@ -100,16 +98,12 @@ impl Registrar for Hooks {
         let Some(inner) = self.0.upgrade() else { return Vec::new() };
         let floor = inner.rpc.clock().wall().as_millis().saturating_mul(1_000);
         if machine != Coordination::NAME {
-            return inner
-                .raises
-                .lock()
-                .get(machine)
-                .map(|(raise, _)| raise(floor))
-                .unwrap_or_default();
+            return inner.raises.lock().get(machine).map(|raise| raise(floor)).unwrap_or_default();
         }
         let then = vec![put(RECOVERED_KEY, &floor.to_string())];
         let mark = Command::Txn { txn: Txn { then, ..Txn::default() } };
-        let mut then = vec![put(VERSION_KEY, "")];
+        let announced = inner.raft.last_recovery().load(Ordering::Relaxed).to_string();
+        let mut then = vec![put(VERSION_KEY, ""), put(ANNOUNCED_KEY, &announced)];
         // A crash right after the recovery must not leave the group with one voter.
         if group == MAIN && inner.is_recovering.load(Ordering::Relaxed) {
             let own = inner.raft.stored_replicas(&[MAIN.to_owned()]).remove(MAIN);
@@ -153,15 +147,7 @@ impl Catalogue {
     /// argument is the Unix time in microseconds. They must keep the machine's tokens and ids from repeating.
     pub fn raise_after_recovery<M: Machine>(&self, raise: fn(u64) -> Vec<M::Command>) {
         let encode = move |floor| requests::<M>(&raise(floor));
-        self.0.raises.lock().insert(M::NAME, (Box::new(encode), Box::new(raise)));
-    }
-
-    /// Returns the commands that raise the counters of the machine `M` to `floor`, if it has any.
-    #[must_use]
-    pub fn raise_to<M: Machine>(&self, floor: u64) -> Option<Vec<M::Command>> {
-        let raise =
-            *self.0.raises.lock().get(M::NAME)?.1.downcast_ref::<fn(u64) -> Vec<M::Command>>()?;
-        Some(raise(floor))
+        self.0.raises.lock().insert(M::NAME, Box::new(encode));
     }
 
     /// Returns about the Unix time in microseconds of the last recovery or restore of `main`. Either may have
@@ -173,20 +159,6 @@ impl Catalogue {
             _ => self.copy().modified(VERSION_KEY),
         };
         (revision >= RAISED_REVISION_MIN).then_some(revision)
-    }
-
-    fn last_recovery(&self) -> Option<u64> {
-        Some(self.copy().lost_revisions()?.end)
-    }
-
-    /// Returns the floor of the last recovery of `main`, if `group` has no record. `main` is asked only if
-    /// this node's copy suggests that, or if this node uses the group for the first time.
-    #[purlin_macros::compiled_once]
-    pub async fn floor_of_new(&self, group: &str, is_first_use: bool) -> Option<u64> {
-        let floor = || self.last_recovery().filter(|_| !self.has_record(group));
-        (is_first_use || floor().is_some()).then_some(())?;
-        tokio::time::timeout(CHECK_EVERY, self.read_now()).await.ok()?.ok()?;
-        floor()
     }
 
     async fn may_found_main(&self) -> bool {

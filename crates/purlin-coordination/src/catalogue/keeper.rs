@@ -1,6 +1,7 @@
 //! Keeps this node's copy equal to the catalogue, and the records of its groups equal to their logs.
 
 use std::{
+    borrow::Cow,
     collections::BTreeMap,
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -12,7 +13,7 @@ use purlin_net::policy::{Action, BuiltIn};
 use tokio::time::sleep;
 
 use super::{
-    Catalogue, MAIN, PREFIX, VERSION_KEY, Write,
+    ANNOUNCED_KEY, Catalogue, MAIN, PREFIX, VERSION_KEY, Write,
     copy::{self, Entries, LocalCopy},
     marks,
     record::{self, Record},
@@ -40,8 +41,7 @@ impl Catalogue {
         let mut was_read = false;
         for round in (0..LINEARIZABLE_EVERY).cycle() {
             if round == 0 && self.0.is_copy_unsaved.load(Ordering::Relaxed) {
-                let _turn = self.0.refreshing.lock().await;
-                self.save(&self.copy()).await;
+                self.save_again().await;
             }
             let replicas = self.0.raft.replicas();
             let expects_votes = !self.0.votes.borrow().expected.is_empty();
@@ -55,7 +55,9 @@ impl Catalogue {
                 }
             }
             if was_read {
-                let writes = Box::pin(self.outdated_records(&replicas, &mut stale_rounds)).await;
+                let mut writes =
+                    Box::pin(self.outdated_records(&replicas, &mut stale_rounds)).await;
+                writes.extend(self.unrecorded_recovery().filter(|_| !replicas.is_empty()));
                 let written = Box::pin(self.write_and_refresh(writes)).await;
                 if let Err(error) =
                     written.and(Box::pin(self.start_autopilot(replicas.get(MAIN))).await)
@@ -102,11 +104,23 @@ impl Catalogue {
     }
 
     pub(super) async fn replace_copy(&self, new: LocalCopy) {
+        self.0.raft.last_recovery().fetch_max(new.last_recovery(), Ordering::Relaxed);
         self.save(&new).await;
         self.0.copy.send_replace(Arc::new(new));
     }
 
+    pub(super) async fn save_again(&self) {
+        let _turn = self.0.refreshing.lock().await;
+        self.save(&self.copy()).await;
+    }
+
+    /// The file also gets a recovery that `main` has not recorded yet, because a restart must not forget it.
     async fn save(&self, copy: &LocalCopy) {
+        let mut copy = Cow::Borrowed(copy);
+        if self.last_recovery() > copy.last_recovery() {
+            copy.to_mut().entries.entry(ANNOUNCED_KEY.to_owned()).or_default().1 =
+                self.last_recovery().to_string();
+        }
         let is_saved = DataDir::store_if_open(&self.0.data, copy::FILE, copy.encode()).await;
         self.0.is_copy_unsaved.store(!is_saved, Ordering::Relaxed);
     }
@@ -163,6 +177,16 @@ impl Catalogue {
         }
         self.write(writes).await?;
         self.refresh(false).await
+    }
+
+    /// Returns the write that records the last recovery, for the members that start later.
+    fn unrecorded_recovery(&self) -> Option<Write> {
+        let (copy, recovery) = (self.copy(), self.last_recovery());
+        (recovery > copy.last_recovery()).then(|| Write {
+            key: ANNOUNCED_KEY.to_owned(),
+            value: Some(recovery.to_string()),
+            if_modified: Some(copy.modified(ANNOUNCED_KEY)),
+        })
     }
 
     /// Lists the records that this node must write or delete.

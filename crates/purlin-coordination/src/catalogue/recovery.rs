@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use purlin_consensus::node::{RecoveryPart, Replica};
+use purlin_consensus::{
+    Raft,
+    node::{RecoveryPart, Replica},
+};
 use purlin_core::NodeName;
 use tokio::task::JoinSet;
 
@@ -101,6 +104,22 @@ impl Survey {
         steps
     }
 
+    /// Returns the first voters of a group that cannot form, because one of them is lost. An empty shard
+    /// would not know its part of the store, so shards do not count.
+    fn stalled_founders<'a>(
+        &self,
+        group: &str,
+        replicas: &BTreeMap<&NodeName, &'a Replica>,
+    ) -> Option<&'a BTreeSet<NodeName>> {
+        let is_lost = |node: &NodeName| {
+            !self.replicas.contains_key(node) && !self.without_method.contains(node)
+        };
+        let mut founders = replicas.values().map(|it| &it.founders);
+        founders
+            .find(|it| it.iter().any(is_lost))
+            .filter(|_| group != MAIN && !group.starts_with(Raft::PLACED_PREFIX))
+    }
+
     fn step(&self, group: &str, replicas: &BTreeMap<&NodeName, &Replica>) -> Option<Step> {
         let (newest, record) = (newest(replicas), self.records.get(group));
         let (damaged, kept) = without_damaged(replicas);
@@ -115,7 +134,9 @@ impl Survey {
                     vec![record.voters.iter().map(|(node, log)| (node, *log)).collect()]
                 }
                 (None, None) if group == MAIN && self.has_copy => vec![Vec::new()],
-                (None, None) => return None,
+                (None, None) => {
+                    vec![self.stalled_founders(group, replicas)?.iter().map(|it| (it, 0)).collect()]
+                }
             };
         let exists = |(node, log): &&(&NodeName, u64)| {
             replicas.get(node).is_some_and(|it| it.log == *log && !it.is_excluded)

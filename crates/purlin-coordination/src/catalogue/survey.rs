@@ -6,13 +6,13 @@ use std::{
     time::Duration,
 };
 
-use purlin_cluster::{MemberCallError, MembersRpc};
+use purlin_cluster::MemberCallError;
 use purlin_consensus::node::{RecoveryPart, Replica};
-use purlin_core::{NodeId, NodeName, Outcome};
+use purlin_core::{NodeName, Outcome};
 use purlin_net::rpc::{CallError, Method, Rejection, ServeError};
 use tokio::time::timeout;
 
-use super::{Catalogue, MAIN, Task, digests, global, record::Record};
+use super::{Catalogue, MAIN, digests, global, record::Record};
 
 /// The transport has fixed grants for all names under `raft.` and `purlin.`.
 pub(crate) const SURVEY_METHOD: &str = "purlin-catalogue.survey";
@@ -20,11 +20,10 @@ pub(crate) const RECOVER_METHOD: &str = "purlin-catalogue.recover";
 /// The request names the groups, or none for all. The reply says whether the node has a copy of the
 /// catalogue, and has its replicas and the records of its copy.
 const SURVEY: Method<Vec<String>, Report> = Method::new(SURVEY_METHOD);
-/// See `Raft::recover_all`. The reply has the error of each group that was not recovered. An empty
-/// request only announces a recovery.
-const RECOVER: Method<Recoveries, Failures> = Method::new(RECOVER_METHOD);
+/// See `Raft::recover_all`. The request also has the time of the recovery, and without groups it only
+/// announces that. The reply has the error of each group that was not recovered.
+const RECOVER: Method<(u64, Recoveries), Failures> = Method::new(RECOVER_METHOD);
 const SURVEY_WITHIN: Duration = Duration::from_secs(2);
-const ANNOUNCE_EVERY: Duration = Duration::from_millis(250);
 const READ_WITHIN: Duration = Duration::from_secs(1);
 const RECOVER_WITHIN: Duration = Duration::from_secs(300);
 
@@ -119,9 +118,9 @@ impl Catalogue {
         self.0.rpc.serve(SURVEY, move |_, groups| {
             std::future::ready(surveyed().map(|it| it.report(groups)))
         })?;
-        self.0.rpc.serve(RECOVER, move |_, groups| {
+        self.0.rpc.serve(RECOVER, move |_, (at, groups)| {
             let catalogue = upgrade();
-            async move { Ok(catalogue?.recover_here(&groups).await) }
+            async move { Ok(catalogue?.recover_here(at, &groups).await) }
         })
     }
 
@@ -210,29 +209,27 @@ impl Catalogue {
         survey
     }
 
-    /// Announces a recovery to all members. One that is frozen or cut off gets it when it returns.
+    /// Announces a recovery to the reachable members. The others learn of it from their next request to a group.
     pub(super) async fn announce_recovery(&self) {
-        let view = self.0.rpc.cluster().view();
-        let mut unaware =
-            Vec::from_iter(view.members.iter().map(|it| it.id.clone()).filter(|it| *it != view.me));
-        self.recover_here(&Recoveries::new()).await;
-        announce(&self.0.rpc, &mut unaware).await;
-        let weak = Arc::downgrade(&self.0);
-        let repeat = tokio::spawn(async move {
-            while !unaware.is_empty()
-                && let Some(rpc) = weak.upgrade().map(|it| it.rpc.clone())
-            {
-                announce(&rpc, &mut unaware).await;
-                tokio::time::sleep(ANNOUNCE_EVERY).await;
-            }
-        });
-        *self.0.announcing.lock() = Some(Task(repeat.abort_handle()));
+        let (rpc, view) = (&self.0.rpc, self.0.rpc.cluster().view());
+        let at = rpc.clock().wall().as_millis().max(self.last_recovery() + 1);
+        self.expect_recovery(at).await;
+        let others = view.members.iter().filter(|it| it.is_reachable() && it.id != view.me);
+        let others = others.map(|it| it.name().clone()).collect();
+        drop(rpc.call_each(others, RECOVER, &(at, Recoveries::new()), SURVEY_WITHIN).await);
     }
 
-    async fn recover_here(&self, groups: &Recoveries) -> Failures {
+    #[purlin_macros::compiled_once]
+    async fn expect_recovery(&self, at: u64) {
+        self.0.raft.expect_recovery(at);
+        if self.copy().exists {
+            self.save_again().await;
+        }
+    }
+
+    async fn recover_here(&self, at: u64, groups: &Recoveries) -> Failures {
+        self.expect_recovery(at).await;
         if groups.is_empty() {
-            self.0.announced_recoveries.fetch_add(1, Ordering::Relaxed);
-            self.0.raft.forget_sessions();
             return Failures::new();
         }
         self.0.is_recovering.store(true, Ordering::Relaxed);
@@ -247,25 +244,14 @@ impl Catalogue {
 
     #[purlin_macros::compiled_once]
     pub(super) async fn recover_on(&self, node: &NodeName, groups: Recoveries) -> Failures {
+        let request = (self.last_recovery(), groups);
+        let (at, groups) = &request;
         if *node == self.0.me {
-            return self.recover_here(&groups).await;
+            return self.recover_here(*at, groups).await;
         }
-        self.0.rpc.call(node, RECOVER, &groups, RECOVER_WITHIN).await.unwrap_or_else(|error| {
+        self.0.rpc.call(node, RECOVER, &request, RECOVER_WITHIN).await.unwrap_or_else(|error| {
             let failure = (format!("{node}: {error}"), error.outcome() == Outcome::Unknown);
             groups.iter().map(|(group, _)| (group.clone(), failure.clone())).collect()
         })
-    }
-}
-
-/// Removes from `unaware` the nodes that receive the announcement, have restarted or were forgotten.
-async fn announce(rpc: &MembersRpc, unaware: &mut Vec<NodeId>) {
-    let (view, none) = (rpc.cluster().view(), Recoveries::new());
-    unaware.retain(|id| view.get(&id.name).is_some_and(|it| it.id == *id));
-    let reachable = view.members.iter().filter(|it| it.is_reachable() && unaware.contains(&it.id));
-    let reachable = reachable.map(|it| it.name().clone()).collect();
-    for (node, reply) in rpc.call_each(reachable, RECOVER, &none, SURVEY_WITHIN).await {
-        if matches!(reply, Ok(_) | Err(MemberCallError::Call(CallError::NoMethod(_)))) {
-            unaware.retain(|id| id.name != node);
-        }
     }
 }

@@ -28,6 +28,8 @@ const CHECK_WITHIN: Duration = Duration::from_secs(1);
 const LEADER_WITHIN: Duration = Duration::from_secs(3);
 /// How long a readiness probe waits for the check that is under way.
 const PROBE_WAIT: Duration = Duration::from_millis(1_500);
+/// How long a node has had all its votes again before it gets leaderships.
+const REBUILT_AFTER: Duration = Duration::from_secs(5);
 
 pub(super) type Opener = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
@@ -206,6 +208,9 @@ impl Catalogue {
                 list.push(group);
             }
         }
+        if !votes.missing.is_empty() {
+            *self.0.lacked_log_at.lock() = Some(Instant::now());
+        }
         // A node whose logs a recovery has excluded begins again, like one that has just started.
         if replicas.get(MAIN).is_some_and(|it| it.is_excluded) {
             (checks.growth, checks.settled_with) = (Growth::default(), None);
@@ -219,6 +224,12 @@ impl Catalogue {
             votes.is_checked = self.0.openers.lock().len() == openers.len();
             std::mem::replace(known, votes) != *known
         });
+    }
+
+    /// Whether this node regains its votes after the loss of its disk, or has just done so.
+    #[must_use]
+    pub fn is_rebuilding(&self) -> bool {
+        self.0.lacked_log_at.lock().is_some_and(|at| at.elapsed() < REBUILT_AFTER)
     }
 
     /// Lets the catalogue open a capability's groups on this node, when a record lists it. `open` begins to

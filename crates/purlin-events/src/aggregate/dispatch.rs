@@ -107,7 +107,7 @@ impl<A: Aggregate, E> Dispatch<A, E> {
         let cached = cached.filter(|it| it.0 == losses);
         let is_cached = cached.is_some();
         let mut cached = cached.unwrap_or_else(|| Box::new((losses, Loaded::default())));
-        let result = self.decide_on(&mut cached.1, is_cached).await;
+        let result = self.decide_on(&mut cached.1, losses, is_cached).await;
         if !cached.1.is_personal && !matches!(result, Err(DecisionError::Store(_))) {
             *cache = Some(cached);
         }
@@ -117,18 +117,24 @@ impl<A: Aggregate, E> Dispatch<A, E> {
     async fn decide_on(
         &self,
         loaded: &mut Loaded<A>,
+        losses: u64,
         is_cached: bool,
     ) -> Result<Done, DecisionError<E>> {
         let Handle { scope, stream, .. } = &self.handle;
         // A repetition must be recognised before it is refused, so it cannot begin with a stale state.
         let (mut may_be_stale, mut retries) = (is_cached && self.key.is_none(), 0);
-        let mut may_be_repetition = self.key.is_some();
+        let (mut may_be_repetition, mut losses) = (self.key.is_some(), losses);
         loop {
             if !may_be_stale {
                 loaded.catch_up(scope, stream, u64::MAX).await?;
                 if let Some(done) = self.find_earlier().await? {
                     return Ok(done);
                 }
+            }
+            let recovery = scope.last_recovery();
+            if std::mem::replace(&mut losses, scope.losses()) != losses {
+                (*loaded, may_be_stale) = (Loaded::default(), false);
+                continue;
             }
             // An append proves that the state was current. Any other result needs a read.
             let needs_read = std::mem::take(&mut may_be_stale);
@@ -141,7 +147,11 @@ impl<A: Aggregate, E> Dispatch<A, E> {
                 }
                 Err(refusal) => return Err(DecisionError::Refused(refusal)),
             };
-            match scope.append_to(stream, loaded.version, events.clone()).await {
+            match scope
+                .append_to(stream, loaded.version, events.clone())
+                .decided_after(recovery)
+                .await
+            {
                 Ok(appended) => {
                     self.follow(loaded, &events, appended).await;
                     return Ok(appended.into());

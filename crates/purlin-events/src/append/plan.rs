@@ -27,6 +27,9 @@ pub(crate) struct AppendCommand<B = Bytes> {
     pub(crate) is_import: bool,
     /// Later events get positions above this one. A restore sets it.
     pub(crate) floor: u64,
+    /// The last recovery that the sender knew before it decided, and read the keys of subjects.
+    #[serde(skip)]
+    pub(crate) recovery: Option<u64>,
 }
 
 /// An encoded event, with what it keeps from the source of an import.

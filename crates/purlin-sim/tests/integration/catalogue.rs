@@ -9,6 +9,7 @@ use purlin::{
     consensus::{
         DiskMachine, Effects, Machine, Meta, OnDisk, Rows,
         machine::QueryReply,
+        placement::Members,
         snapshot::{SnapshotError, SnapshotReader, SnapshotWriter},
     },
     coordination::{
@@ -580,4 +581,74 @@ fn a_restarted_voter_waits_briefly_for_the_leader_of_each_group() {
     let is_ready = async |node: Node| catalogue(&node).unready_reason().await.is_none();
     assert!(!world.run_for(secs(1)).unwrap().on("d", is_ready).unwrap());
     assert!(world.run_for(secs(5)).unwrap().on("d", is_ready).unwrap());
+}
+
+#[test]
+fn a_step_that_was_planned_before_a_removal_does_not_add_the_node_again() {
+    let mut world = with_spares(&["d"]);
+    set_main(&mut world, "a b", "");
+    let late = async |node: Node| {
+        let before = Some(Members { voters: names("a b c"), learners: names("") });
+        node.raft()
+            .unwrap()
+            .replace_members("main", before, &names("a b c"), &names("d"), secs(20))
+            .await
+    };
+    assert!(world.on("d", late).unwrap().unwrap_err().to_string().contains("changed meanwhile"));
+    assert_eq!(later_voters(&mut world, "main"), names("a b"));
+}
+
+#[test]
+fn a_recovery_starts_a_group_whose_other_founders_were_lost_before_it_formed() {
+    let mut world = with_spares(&[]);
+    let open = async |node: Node| {
+        node.raft().unwrap().group::<InMemory<false>>("own", &names("a b c")).await
+    };
+    let group = world.on("c", open).unwrap().unwrap();
+    recover_on(&mut world, "c", ["a", "b"]);
+    world.on("c", async move |_| group.command(&false, secs(5)).await).unwrap().unwrap();
+}
+
+#[test]
+fn the_balancer_keeps_the_replicas_of_a_node_that_only_it_cannot_reach() {
+    let mut world = with_spares(&["d"]);
+    let create = async |node: Node| {
+        let autopilot = Autopilot { dead_after: secs(2), groups: BTreeSet::new() };
+        catalogue(&node).set_autopilot(Some(&autopilot)).await.unwrap();
+        node.raft().unwrap().transfer("main", &node.id().name, secs(5)).await.unwrap();
+        node.shards().create("s", 4).await.unwrap();
+    };
+    world.on("a", create).unwrap();
+    let votes_of_d = |world: &mut World| {
+        let groups =
+            world.run_for(secs(30)).unwrap().at("b", |node| node.raft().unwrap().statuses());
+        groups.unwrap().iter().filter(|it| it.voters.is_superset(&names("b d"))).count()
+    };
+    let before = votes_of_d(&mut world);
+    assert!(before > 0);
+    assert_eq!(votes_of_d(world.cut_streams("a", "d")), before);
+}
+
+#[test]
+fn a_node_with_a_new_disk_gets_leaderships_only_after_it_has_been_ready_for_a_while() {
+    let mut world = with_spares(&[]);
+    world.on("a", async |node| node.shards().create("s", 6).await).unwrap().unwrap();
+    world
+        .run_for(secs(40))
+        .unwrap()
+        .crash("c")
+        .lose_disk("c")
+        .run_for(secs(5))
+        .unwrap()
+        .restart("c")
+        .unwrap();
+    let ready = async |node: Node| {
+        while catalogue(&node).unready_reason().await.is_some() {
+            tokio::time::sleep(ms(50)).await;
+        }
+    };
+    world.on("c", ready).unwrap();
+    let leads = |node: &Node| node.raft().unwrap().replicas().values().any(|it| it.leads);
+    let later = [3, 20].map(|time| world.run_for(secs(time)).unwrap().at("c", leads).unwrap());
+    assert_eq!(later, [false, true]);
 }

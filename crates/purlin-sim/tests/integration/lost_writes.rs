@@ -12,8 +12,8 @@ use purlin::{
         Batch, BoxFuture, Description, EventSource, Failure, Message, Pipeline, Sink, Source,
         TableSource,
     },
-    tables::{Definition, Json},
-    work::{Cron, JobError, Kind, Worker},
+    tables::{Definition, Json, Table},
+    work::{Cron, JobError, Kind, Worker, engine},
 };
 use purlin_sim::{World, secs};
 use serde::{Deserialize, Serialize};
@@ -175,19 +175,15 @@ impl Balance {
     }
 }
 
+fn change(world: &mut World, host: &str, by: i32) -> bool {
+    let dispatch = async move |node: Node| {
+        scope(&node).aggregate::<Balance>("1").dispatch(move |it| it.change(by)).await.is_ok()
+    };
+    world.on(host, dispatch).unwrap()
+}
+
 #[test]
 fn an_aggregate_does_not_decide_on_lost_events() {
-    let change = |world: &mut World, host, by| {
-        world
-            .on(host, async move |node| {
-                scope(&node)
-                    .aggregate::<Balance>("1")
-                    .dispatch(move |it| it.change(by))
-                    .await
-                    .is_ok()
-            })
-            .unwrap()
-    };
     let mut world = with_an_event();
     assert!(lose(&mut world, |world| change(world, "d", 100)));
     assert_eq!([change(&mut world, "c", 1), change(&mut world, "d", -50)], [true, false]);
@@ -203,6 +199,37 @@ fn a_new_job_does_not_get_the_id_of_a_lost_one() {
     enqueue(&mut world);
     let lost = lose(&mut world, enqueue);
     assert!(enqueue(&mut world) > lost);
+}
+
+#[test]
+fn a_job_store_that_was_lost_whole_repeats_no_id() {
+    let mut world = with_spares(&["d"]);
+    recover_on(&mut world, "c", ["a", "b"]);
+    assert!(enqueue(&mut world) > 1 << 50);
+}
+
+fn job_events(world: &mut World, after: Option<u64>) -> engine::JobEvents {
+    let read =
+        async move |node: Node| node.jobs().query(engine::Query::Events { after, limit: 9 }).await;
+    match world.on("d", read).unwrap().unwrap() {
+        engine::QueryResult::Events(page) => page,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_watch_at_a_lost_change_of_a_job_gets_a_gap_and_then_all_new_changes() {
+    let mut world = with_spares(&["d"]);
+    enqueue(&mut world);
+    let lost = lose(&mut world, |world| {
+        enqueue(world);
+        job_events(world, None).latest
+    });
+    let new = vec![enqueue(&mut world), enqueue(&mut world)];
+    let page = job_events(&mut world, Some(lost));
+    assert_eq!((page.gap, Vec::from_iter(page.events.iter().map(|it| it.id))), (true, new));
+    let rest = job_events(&mut world, Some(page.events[0].number));
+    assert_eq!((rest.gap, &rest.events[..]), (false, &page.events[1..]));
 }
 
 #[test]
@@ -251,24 +278,91 @@ fn a_pipeline_continues_although_the_tables_of_its_ledger_were_lost() {
     world.on("d", async |node| node.pipelines().get("p").audit(None).await).unwrap().unwrap();
 }
 
-#[test]
-fn a_known_member_that_was_cut_off_during_a_recovery_writes_into_no_other_table() {
+/// As [`lose`], but `d` is cut off from then on, and so misses the announcement.
+fn lose_unnoticed<T>(world: &mut World, act: impl FnOnce(&mut World) -> T) -> T {
+    lose(world, |world| {
+        let result = act(world);
+        world.isolate("d");
+        result
+    })
+}
+
+fn row() -> Json {
+    Json::parse(r#"{"id":1}"#).unwrap()
+}
+
+/// Returns a handle on `d` of a lost table, and one on `c` of the table that has got its id.
+fn with_a_reused_table_id() -> (World, Table<Json>, Table<Json>) {
     let create = |name: &'static str| {
         async move |node: Node| node.tables().create(&Definition::new(name, ["id"])).await.unwrap()
     };
     let mut world = with_spares(&["d"]);
     put(&mut world, 1);
-    world.run_for(secs(3)).unwrap().crash("c").run_for(secs(5)).unwrap();
-    let lost = world.on("d", create("lost")).unwrap();
-    // The survivor announces only to members that it has seen since its start: docs/known-faults.md.
-    world.crash("a").crash("b").restart("c").unwrap().run_for(secs(5)).unwrap().isolate("d");
-    recover_on(&mut world, "c", ["a", "b"]);
-    world.on("c", recover).unwrap();
+    let lost = lose_unnoticed(&mut world, |world| world.on("d", create("lost")).unwrap());
     let other = world.on("c", create("other")).unwrap();
-    let write = async move |_| drop(lost.put(&Json::parse(r#"{"id":1}"#).unwrap()).await);
-    world.heal().run_for(secs(20)).unwrap().on("d", write.clone()).unwrap();
-    world.on("d", write).unwrap();
+    (world, lost, other)
+}
+
+/// Runs `act` on `d` again and again, before, while and after its partition heals.
+fn repeat_while_healing<F: Future<Output = ()> + Send + 'static>(
+    world: &mut World,
+    act: impl Fn(Node) -> F,
+) {
+    for second in 0..30 {
+        world.spawn("d", &act).run_for(secs(1)).unwrap();
+        if second == 1 {
+            world.heal();
+        }
+    }
+}
+
+#[test]
+fn a_node_that_was_cut_off_during_a_recovery_writes_into_no_other_table() {
+    let (mut world, lost, other) = with_a_reused_table_id();
+    repeat_while_healing(&mut world, |_| {
+        let lost = lost.clone();
+        async move { drop(lost.put(&row()).await) }
+    });
     assert_eq!(world.on("c", async move |_| other.info().await.unwrap().rows).unwrap(), 0);
+    put(&mut world, 2);
+}
+
+#[test]
+fn a_node_that_was_cut_off_during_a_recovery_reads_no_other_table() {
+    let (mut world, lost, other) = with_a_reused_table_id();
+    world.on("c", async move |_| other.put(&row()).await).unwrap().unwrap();
+    let counts = Arc::new(Mutex::new(Vec::new()));
+    repeat_while_healing(&mut world, |_| {
+        let (lost, counts) = (lost.clone(), Arc::clone(&counts));
+        async move {
+            let rows = lost.info().await.map(|it| it.rows);
+            counts.lock().push(rows.ok());
+        }
+    });
+    assert_eq!(*counts.lock(), [None; 30]);
+}
+
+#[test]
+fn a_node_that_was_cut_off_during_a_recovery_does_not_decide_on_lost_events() {
+    let mut world = with_an_event();
+    assert!(lose_unnoticed(&mut world, |world| change(world, "d", 100)));
+    assert!(change(&mut world, "c", 1));
+    // The members must remember the recovery through a restart.
+    for name in ["a", "b", "c"] {
+        world.crash(name).restart(name).unwrap();
+    }
+    repeat_while_healing(&mut world, |node| async move {
+        drop(scope(&node).aggregate::<Balance>("1").dispatch(|it| it.change(-50)).await);
+    });
+    assert!(change(&mut world, "d", -1));
+}
+
+#[test]
+fn the_first_command_of_a_node_that_started_after_a_recovery_is_done() {
+    let mut world = with_an_event();
+    lose(&mut world, |world| _ = world.crash("d"));
+    let put = async |node: Node| node.kv().unwrap().put("k", "").await;
+    world.restart("d").unwrap().on("d", put).unwrap().unwrap();
 }
 
 #[test]

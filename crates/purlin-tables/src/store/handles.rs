@@ -19,7 +19,7 @@ use crate::machine::Schema;
 pub(crate) struct Handles {
     /// Whether each table is lost, by its id and name. Its handles share the flag.
     tables: Mutex<BTreeMap<(u32, String), Arc<AtomicBool>>>,
-    /// The number of recoveries that have been announced to this node, and that were checked.
+    /// The last recovery that this node knows, and the last one after which the tables were checked.
     announced: Arc<AtomicU64>,
     checked: AtomicU64,
 }
@@ -43,15 +43,14 @@ impl Handles {
         Arc::clone(is_lost)
     }
 
-    /// Returns the number of the last recovery that was checked.
+    /// Returns the last recovery that was checked.
     pub(crate) fn checked(&self) -> u64 {
         self.checked.load(Ordering::Relaxed)
     }
 
-    /// Returns the number of the last recovery, unless it was checked.
-    pub(crate) fn unchecked(&self) -> Option<u64> {
-        Some(self.announced.load(Ordering::Relaxed))
-            .filter(|it| *it > self.checked.load(Ordering::Relaxed))
+    /// Returns the last recovery that this node knows.
+    pub(crate) fn last_recovery(&self) -> u64 {
+        self.announced.load(Ordering::Relaxed)
     }
 
     /// Marks the handles whose table is not among `existing`. Returns whether there were none.

@@ -71,7 +71,7 @@ impl Engine {
                 state: event.state,
                 workflow: event.workflow,
             });
-        JobEvents { events: events.collect(), latest, gap: start != after }
+        JobEvents { events: events.collect(), latest, gap: start != after, offset: 0 }
     }
 
     /// Returns one page of the matching jobs below `cursor`, newest first, and the next cursor.

@@ -538,6 +538,10 @@ pub struct JobEvents {
     /// Whether events after the cursor were dropped, or the cursor is ahead of the engine.
     #[n(2)]
     pub gap: bool,
+    /// What the store has added to the numbers of the engine, because of a recovery.
+    #[doc(hidden)]
+    #[cbor(skip)]
+    pub offset: u64,
 }
 
 /// The totals and settings of the engine.

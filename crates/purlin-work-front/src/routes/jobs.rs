@@ -243,6 +243,9 @@ async fn watch(
     Ok(stream.respond(JobEventSource { context, after }))
 }
 
+/// Two recoveries are seconds apart, so each makes the numbers of events jump at least this far.
+const JUMP_MIN: u64 = 1_000_000;
+
 struct JobEventSource {
     context: Context,
     after: u64,
@@ -268,7 +271,10 @@ impl Source for JobEventSource {
             }
             if page.gap {
                 let last_missed = page.events.first().map_or(page.latest, |it| it.number - 1);
-                frames.gap("forgotten", last_missed.checked_sub(self.after));
+                match last_missed.saturating_sub(self.after) {
+                    JUMP_MIN.. => frames.gap("restarted", None),
+                    missed => frames.gap("forgotten", Some(missed)),
+                }
                 self.after = last_missed;
             }
             for event in &page.events {

@@ -97,7 +97,7 @@ impl Startup {
             let (of, own) = (Arc::clone(manager), group.clone());
             self.work.inner.is_distant.get_or_init(|| Box::new(move || of.is_distant(&own)));
             let maintenance = Arc::clone(manager).maintain(group, self.record.clone());
-            let recoveries = self.work.unowned().follow_recoveries(manager.announced_recoveries());
+            let recoveries = self.work.unowned().follow_recoveries(manager.last_recovery());
             let tasks =
                 async move { _ = futures_util::future::join(maintenance, recoveries).await };
             return Ok((Box::new(store), Some(Box::pin(tasks))));

@@ -1,5 +1,7 @@
 //! The back end for a cluster: the engine as the state machine of a Raft group.
 
+mod recovered;
+
 use std::{
     io,
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
@@ -36,6 +38,8 @@ pub struct ReplicatedStore {
     group: Group<WorkMachine>,
     /// The highest log index that this handle has returned. A poll never answers from before it.
     seen: AtomicU64,
+    /// The last recovery that this node knew when it checked for an empty store.
+    raised_after: AtomicU64,
     closed: CancellationToken,
 }
 
@@ -46,7 +50,7 @@ impl ReplicatedStore {
     /// Creates a store in `group`. Closing the store does not stop the group.
     #[must_use]
     pub fn new(group: Group<WorkMachine>) -> Self {
-        Self { group, seen: AtomicU64::new(0), closed: CancellationToken::new() }
+        Self { group, seen: 0.into(), raised_after: 0.into(), closed: CancellationToken::new() }
     }
 
     fn wall_ms(&self) -> u64 {
@@ -54,6 +58,15 @@ impl ReplicatedStore {
     }
 
     async fn read(&self, query: &Query, mode: ReadMode) -> Result<QueryResult, StoreError> {
+        match query {
+            Query::Events { after, limit } => {
+                Box::pin(self.read_events(*after, *limit, mode)).await.map(QueryResult::Events)
+            }
+            _ => self.read_engine(query, mode).await,
+        }
+    }
+
+    async fn read_engine(&self, query: &Query, mode: ReadMode) -> Result<QueryResult, StoreError> {
         let query = minicbor::to_vec((self.wall_ms(), mode == ReadMode::News, query))
             .expect("encoding to memory cannot fail");
         let read = Box::pin(async {
@@ -99,6 +112,9 @@ impl Store for ReplicatedStore {
                 return Err(StoreError::Closed);
             }
             let batch = format::encode(commands)?;
+            if self.raised_after.load(Ordering::Relaxed) < self.group.last_recovery() {
+                Box::pin(self.raise_if_empty()).await?;
+            }
             let entry = (format::version_of(commands), self.wall_ms(), batch.into());
             let before = self.seen.load(Ordering::Relaxed);
             let done = self.group.command(&entry, REQUEST_TIMEOUT).await;

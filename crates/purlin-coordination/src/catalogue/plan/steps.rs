@@ -1,7 +1,7 @@
 //! The steps of a move. Each follows from the record and the leader's report alone, so another
 //! balancer can continue at any point.
 
-use purlin_consensus::{GroupStatus, node::LAG_MAX};
+use purlin_consensus::{GroupStatus, node::LAG_MAX, placement};
 use purlin_core::NodeName;
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +45,12 @@ impl Members {
         let current = followers.into_iter().filter(|it| it.matched.is_some() && it.lag <= LAG_MAX);
         let current = current.map(|it| it.node).chain([leader.clone()]).collect();
         Self { leader: leader.clone(), voters, learners, current, is_joint }
+    }
+
+    /// Returns the members that a step from this report replaces.
+    #[must_use]
+    pub fn listed(&self) -> placement::Members {
+        placement::Members { voters: self.voters.clone(), learners: self.learners.clone() }
     }
 }
 
