@@ -84,8 +84,13 @@ impl InterestFrame {
 
     /// Decodes a frame. A frame larger than [`FRAME_BYTES_MAX`] is rejected without being parsed.
     pub(crate) fn decode(frame: &[u8]) -> Option<Self> {
+        Some(Self::split(frame)?.0)
+    }
+
+    /// As [`InterestFrame::decode`], with the bytes that follow the frame.
+    pub(crate) fn split(frame: &[u8]) -> Option<(Self, &[u8])> {
         (frame.len() <= FRAME_BYTES_MAX).then_some(())?;
-        postcard::from_bytes(frame).ok()
+        postcard::take_from_bytes(frame).ok()
     }
 }
 

@@ -401,6 +401,11 @@ impl PeerLink {
         self.counts.after.store(seq, Ordering::Release);
     }
 
+    /// Whether a relayed message was meant for the peer.
+    pub(crate) fn has_relayed(&self) -> bool {
+        self.counts.after.load(Ordering::Acquire) > 0
+    }
+
     /// Whether a relayed message could overtake a direct one.
     pub(crate) fn has_unmarked_messages(&self) -> bool {
         self.counts.unmarked_ticks.load(Ordering::Relaxed) > 0

@@ -5,17 +5,23 @@
 
 use std::{sync::Arc, time::Duration};
 
-use purlin_core::NodeId;
+use purlin_core::{Instant, NodeId};
 
 use crate::{
     hub::{Hub, PeerEntry, Tables},
+    interest::PeerInterest,
     peer::PeerPort,
+    topic::Topic,
 };
 
 /// How long, and how many, down peers are kept on a node that follows no membership. Other nodes keep
 /// those that the view lists.
 const KEPT_FOR: Duration = Duration::from_secs(600);
 const DOWN_PEERS_MAX: usize = 1_024;
+/// The most wide topics for which a peer that returns to a full mesh gets a gap.
+const WIDE_TOPICS_MAX: usize = 4_096;
+/// How long a peer may have missed messages before it counted as down.
+const DETECTED_WITHIN: Duration = Duration::from_secs(30);
 
 impl Hub {
     /// Makes the entry of a peer that was down use `port`. Its last interest applies until the next
@@ -26,6 +32,37 @@ impl Hub {
         peer.interest.mark_stale();
         peer.up_since = self.clock.now();
         peer
+    }
+
+    /// Gives a peer that returns to a full mesh a gap for each recent wide topic that it wants. No tree will
+    /// repair those messages. Their number is unknown, so each gap is 1.
+    pub(super) fn note_missed_wide(
+        &self,
+        peer: &PeerEntry,
+        relayed: Option<&PeerInterest>,
+        down_since: Instant,
+    ) {
+        if self.relay.is_on() || !peer.link.has_relayed() {
+            return;
+        }
+        for (topic, at) in &*self.relay.wide_at.lock() {
+            if *at + DETECTED_WITHIN >= down_since
+                && relayed.unwrap_or(&peer.interest).wants(topic.as_str())
+            {
+                peer.link.skipped(topic);
+            }
+        }
+    }
+
+    /// Records a wide message of `topic`. At the bound, the older half of the topics is forgotten.
+    pub(super) fn note_wide(&self, topic: &Topic) {
+        let mut wide = self.relay.wide_at.lock();
+        wide.insert(topic.clone(), self.clock.now());
+        if wide.len() > WIDE_TOPICS_MAX {
+            let mut all = Vec::from_iter(std::mem::take(&mut *wide));
+            all.sort_by_key(|(_, at)| *at);
+            wide.extend(all.split_off(WIDE_TOPICS_MAX / 2));
+        }
     }
 
     /// Drops the down peers that have restarted or expired. Call it every second.

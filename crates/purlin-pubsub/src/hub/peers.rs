@@ -182,7 +182,10 @@ impl Hub {
             self.invalidate_all();
             let port = self.member_port(node).unwrap_or_else(port);
             match tables.down.remove(node) {
-                Some((_, peer)) => self.resume_peer(peer, port),
+                Some((since, peer)) => {
+                    self.note_missed_wide(&peer, tables.relayed.get(node), since);
+                    self.resume_peer(peer, port)
+                }
                 None => self.new_peer(node, port),
             }
         })

@@ -20,6 +20,7 @@ use crate::{
     peer::PeerPort,
     plumtree::{Config, Entry, Frame, Members, Neighbours, Outputs, Plumtree, Rate, Substitutes},
     stats::RelayStats,
+    topic::Topic,
     wire::{self, Tree},
 };
 
@@ -66,6 +67,8 @@ pub(crate) struct Relay {
     pub(super) merges: RwLock<BTreeMap<NodeId, SharedMerge>>,
     /// Messages that were not delivered because a later one had overtaken them.
     pub(super) late: AtomicU64,
+    /// When this node last published each wide topic.
+    pub(super) wide_at: Mutex<BTreeMap<Topic, Instant>>,
     substitutes: Mutex<Substitutes>,
     /// Notified when a tree needs its timer earlier.
     pub(crate) wake: Arc<Notify>,
@@ -93,6 +96,7 @@ impl Relay {
             order: RwLock::default(),
             merges: RwLock::default(),
             late: AtomicU64::new(0),
+            wide_at: Mutex::default(),
             substitutes: Mutex::default(),
             wake: Arc::default(),
         }

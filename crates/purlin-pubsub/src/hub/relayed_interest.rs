@@ -55,7 +55,10 @@ impl Hub {
 
     /// Broadcasts a frame that the announcer addressed to the tree.
     pub(super) fn broadcast_interest(&self, frame: &InterestFrame) {
-        let payload = frame.encode().into();
+        // The time follows the frame, where earlier releases ignore it. An entry's age would omit the time
+        // in a stalled connection.
+        let payload = postcard::to_extend(&self.clock.wall().as_millis(), frame.encode());
+        let payload = payload.expect("an integer always encodes").into();
         let body = match frame {
             InterestFrame::Snapshot { part: 0, .. } => Body::Checkpoint(payload),
             _ => Body::Message { label: "".into(), payload },
@@ -73,12 +76,12 @@ impl Hub {
     pub(super) fn on_relayed_interest(&self, now: Instant, origin: &NodeId, body: &Body) {
         // A loss is followed by the checkpoint that caused it.
         let (Body::Checkpoint(payload) | Body::Message { payload, .. }) = body else { return };
-        let Some(frame) = InterestFrame::decode(payload) else {
+        let Some((frame, rest)) = InterestFrame::split(payload) else {
             self.totals.malformed.fetch_add(1, Ordering::Relaxed);
             return;
         };
         let mut tables = self.tables.write();
-        self.note_unsent_relayed(&mut tables, origin, &frame);
+        self.note_unsent_relayed(&mut tables, origin, &frame, postcard::from_bytes(rest).ok());
         let was_relayed = tables.uses_relayed(origin);
         let empty = || PeerInterest::new(self.interest_limits());
         let update = tables.relayed.entry(origin.clone()).or_insert_with(empty).apply(now, frame);

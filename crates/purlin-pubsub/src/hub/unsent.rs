@@ -69,10 +69,14 @@ impl Hub {
         tables: &mut Tables,
         node: &NodeId,
         frame: &InterestFrame,
+        sent_ms: Option<u64>,
     ) {
+        // Clocks that disagree cause needless reports, or hide a delay as long as their difference.
+        let delay =
+            sent_ms.map(|it| Duration::from_millis(it.abs_diff(self.clock.wall().as_millis())));
         let up_for =
             tables.peers.get(node).map(|it| self.clock.now().saturating_since(it.up_since));
-        if up_for.is_none_or(|it| it < REPAIRED_WITHIN) {
+        if delay >= Some(LATE_AFTER) || up_for.is_none_or(|it| it < REPAIRED_WITHIN) {
             self.note_unsent(tables, node, frame);
         }
     }

@@ -79,6 +79,7 @@ impl Hub {
         frame: [&[u8]; 2],
         has_waited: bool,
     ) -> bool {
+        self.note_wide(topic);
         let label: Arc<str> = Arc::from(topic.as_str());
         let seq = self.step(Tree::Messages, |core, now, _| {
             if has_waited || core.ready_at() <= now {

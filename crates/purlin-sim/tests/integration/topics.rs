@@ -68,3 +68,13 @@ fn a_subscription_that_is_announced_in_time_gets_no_gap() {
         assert_eq!(subscription.lagged(), 0);
     }
 }
+
+#[test]
+fn a_subscription_gets_a_gap_from_a_partition_that_ends_before_a_member_is_down() {
+    for mut world in clusters() {
+        let subscription = subscribe(world.isolate("a"), "missed");
+        publish(world.run_for(ms(100)).unwrap(), "missed", ms(1_400));
+        world.heal().run_for(secs(30)).unwrap();
+        assert_eq!(subscription.lagged(), 1);
+    }
+}

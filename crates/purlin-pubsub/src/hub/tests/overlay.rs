@@ -708,3 +708,24 @@ fn members_without_topics_are_skipped_on_the_ring() {
     world.run(1_000);
     (1..3).for_each(|n| assert_eq!(world.pubsub(n).interested("feed").unwrap(), [id(0)]));
 }
+
+#[test]
+fn a_member_that_returns_to_a_full_mesh_gets_a_gap_for_wide_messages() {
+    let mut world = World::new(0, 6, true);
+    let mut feeds = world.subscribe(1..6, "feed");
+    world.run(1_000);
+    world.paused.insert(1);
+    world.down.insert(1);
+    world.run(2_000);
+    world.pubsub(0).publish("feed", "missed").unwrap();
+    world.run(1_000);
+    world.is_on.fill(false);
+    world.run(60_000);
+    world.paused.clear();
+    world.down.clear();
+    world.switch(1, false);
+    world.run(3_000);
+    world.pubsub(0).publish("feed", "next").unwrap();
+    world.run(1_000);
+    assert_eq!(received(&mut feeds[0]), [(1, "next".to_owned())]);
+}
