@@ -36,7 +36,7 @@ use std::{
     ops::Range,
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -80,6 +80,9 @@ const VERSION_KEY: &str = "raft/catalogue/version";
 const RECOVERED_KEY: &str = "raft/catalogue/recovered";
 /// The Unix time in milliseconds at which the last recovery of any group was announced.
 const ANNOUNCED_KEY: &str = "raft/catalogue/announced";
+/// The Unix time in milliseconds at which `main` first changed its members. Absent if no first voter
+/// has recorded that change.
+const ESTABLISHED_KEY: &str = "raft/catalogue/established";
 
 /// This node's access to the catalogue. Cheap to clone.
 #[derive(Clone)]
@@ -108,6 +111,8 @@ struct Inner {
     lacked_log_at: Mutex<Option<tokio::time::Instant>>,
     /// Whether this node has refused to found `main` again.
     has_refused_main: AtomicBool,
+    /// The value for [`ESTABLISHED_KEY`], or 0.
+    established_at: AtomicU64,
     /// Whether `purlin recover` is at work here. Unlike `purlin raft recover`, it lets `main` grow again.
     is_recovering: AtomicBool,
     /// Whether this node has stopped its groups because it belongs to a second founding.
@@ -147,7 +152,7 @@ impl Catalogue {
         let data = host.data_dir()?;
         founding::check_not_set_aside(data)?;
         let copy = data.read(copy::FILE)?.map(|text| LocalCopy::parse(&text)).unwrap_or_default();
-        raft.last_recovery().fetch_max(copy.last_recovery(), Ordering::Relaxed);
+        raft.last_recovery().fetch_max(copy.time(ANNOUNCED_KEY), Ordering::Relaxed);
         let is_new = raft.stored_replicas(&[MAIN.to_owned()]).is_empty();
         let starts_autopilot = is_new && host.settings().switch("raft.autopilot");
         let catalogue = Self(Arc::new(Inner {
@@ -165,6 +170,7 @@ impl Catalogue {
             refreshing: tokio::sync::Mutex::default(),
             votes: watch::Sender::new(Votes::default()),
             lacked_log_at: Mutex::default(),
+            established_at: AtomicU64::new(0),
             has_refused_main: AtomicBool::new(false),
             is_recovering: AtomicBool::new(false),
             is_set_aside: AtomicBool::new(false),

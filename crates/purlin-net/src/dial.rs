@@ -434,9 +434,8 @@ async fn exchange_hello(
 }
 
 fn origin(transport: &TransportState) -> Option<Origin> {
-    let is_established =
-        transport.env.trust.histories.is_established.load(std::sync::atomic::Ordering::Relaxed);
-    let history = transport.history()?.established(is_established);
+    let established = *transport.env.trust.histories.established.lock();
+    let history = transport.history()?.with_established(established);
     Some(Origin { node: transport.config.node.clone(), history })
 }
 

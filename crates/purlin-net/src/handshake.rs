@@ -508,16 +508,17 @@ impl Writer {
         self.u32(window.payload_bytes_max);
         self.u32(window.credit_bytes);
     }
-    /// Writes nothing for `None`, and the last flag only if it is set. A field that is added after
-    /// this one must write a 0 for each of them.
+    /// Writes nothing for `None`, and the last flag, with its time, only if it is set. A field that is
+    /// added after this one must write a 0 for `None` and for the unset flag.
     fn origin(&mut self, origin: Option<&Origin>) {
         let Some(Origin { node, history }) = origin else { return };
         self.u8(u8::try_from(history.numbers().count()).expect("a history has at most 16 numbers"));
         history.numbers().for_each(|number| self.u64(number));
         self.node(node);
         self.u8(u8::from(history.is_restored()));
-        if history.is_established() {
+        if let Some(established_at) = history.established() {
             self.u8(1);
+            self.u64(established_at);
         }
     }
     fn refusal(&mut self, refusal: &Refusal) {
@@ -590,9 +591,13 @@ impl<'a> Reader<'a> {
         let node = self.node("history")?;
         let is_restored = !self.0.is_empty() && self.u8("history")? == 1;
         let is_established = !self.0.is_empty() && self.u8("history")? == 1;
+        let established_at =
+            if is_established && !self.0.is_empty() { self.u64("history")? } else { 0 };
         Ok(Some(Origin {
             node,
-            history: history.restored(is_restored).established(is_established),
+            history: history
+                .restored(is_restored)
+                .with_established(is_established.then_some(established_at)),
         }))
     }
     fn refusal(&mut self, code: u8) -> Result<Refusal, HandshakeError> {

@@ -20,7 +20,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    sync::atomic::AtomicBool,
     time::Duration,
 };
 
@@ -53,7 +52,7 @@ pub struct History {
     numbers: BTreeSet<u64>,
     is_restored: bool,
     /// Set only in a handshake. It describes the sender at that moment.
-    is_established: bool,
+    established: Option<u64>,
 }
 
 impl History {
@@ -61,7 +60,7 @@ impl History {
     #[must_use]
     pub fn new(numbers: impl IntoIterator<Item = u64>) -> Option<Self> {
         let numbers: BTreeSet<u64> = numbers.into_iter().take(NUMBERS_MAX).collect();
-        (!numbers.is_empty()).then_some(Self { numbers, is_restored: false, is_established: false })
+        (!numbers.is_empty()).then_some(Self { numbers, is_restored: false, established: None })
     }
 
     /// Marks the history as that of a cluster whose data was restored from a backup.
@@ -95,15 +94,15 @@ impl History {
             .any(|it| self.numbers.contains(&it))
     }
 
-    pub(crate) fn established(self, is_established: bool) -> Self {
-        Self { is_established, ..self }
+    pub(crate) fn with_established(self, established: Option<u64>) -> Self {
+        Self { established, ..self }
     }
 
-    /// Whether the node that presented this history had called `Transport::set_established`.
+    /// Returns what the node that presented this history had passed to `Transport::set_established`.
     #[doc(hidden)]
     #[must_use]
-    pub fn is_established(&self) -> bool {
-        self.is_established
+    pub fn established(&self) -> Option<u64> {
+        self.established
     }
 
     /// Returns the numbers in ascending order.
@@ -152,7 +151,7 @@ pub(crate) struct Histories {
     foreign: Mutex<BTreeMap<NodeName, (ForeignNode, Instant)>>,
     /// The nodes that this node accepted while it had earlier data and no history.
     met: Mutex<BTreeSet<NodeId>>,
-    pub(crate) is_established: AtomicBool,
+    pub(crate) established: Mutex<Option<u64>>,
 }
 
 impl Default for Histories {
@@ -161,7 +160,7 @@ impl Default for Histories {
             own: watch::Sender::new(None),
             foreign: Mutex::default(),
             met: Mutex::default(),
-            is_established: AtomicBool::new(false),
+            established: Mutex::default(),
         }
     }
 }
@@ -207,7 +206,7 @@ impl TransportState {
         let trust = &self.env.trust;
         let is_new = trust.histories.own.send_if_modified(|own| {
             let before = own.clone();
-            let kept = own.get_or_insert_with(|| history.clone().established(false));
+            let kept = own.get_or_insert_with(|| history.clone().with_established(None));
             kept.is_restored |= history.is_restored && kept.is_same(history);
             if history.is_of_main() && kept.is_same(history) {
                 *kept = kept.clone().of_main();
@@ -224,7 +223,7 @@ impl TransportState {
     /// Returns a history that no other node has.
     pub(crate) fn new_history(&self) -> History {
         let number = purlin_core::hlc::NodeTag::of(&self.config.node).0;
-        History { numbers: BTreeSet::from([number]), is_restored: false, is_established: false }
+        History { numbers: BTreeSet::from([number]), is_restored: false, established: None }
     }
 
     /// Gives this node a history of its own if its data is older than the restore of `node`.

@@ -192,11 +192,11 @@ impl Transport {
     }
 
     /// Sets whether this node votes in a working group `main` that has replaced its first members.
+    /// `established_at` is then the Unix time of that change in milliseconds, or 0 if that is unknown.
     /// Nodes of another history learn that in the handshake.
     #[doc(hidden)]
-    pub fn set_established(&self, is_established: bool) {
-        let flag = &self.inner.env.trust.histories.is_established;
-        flag.store(is_established, Ordering::Relaxed);
+    pub fn set_established(&self, established_at: Option<u64>) {
+        *self.inner.env.trust.histories.established.lock() = established_at;
     }
 
     /// Returns up to 64 nodes that presented another history in the last 30 s, sorted by name.

@@ -560,7 +560,7 @@ fn a_recovery_does_not_report_the_shards_that_a_missed_reshard_has_replaced() {
 }
 
 #[test]
-fn two_removals_at_once_both_end() {
+fn two_concurrent_removals_both_succeed() {
     let cluster = &filled(5);
     std::thread::scope(|scope| {
         for (node, line) in [(1, "drain n4 --remove"), (2, "drain n5 --remove")] {

@@ -1,7 +1,7 @@
 //! Refuses the requests that were made without knowledge of a recovery.
 //!
 //! A node remembers sessions, ids of tables and states of aggregates. A recovery can lose them, and give their
-//! numbers to others. A node that is frozen or cut off misses the announcement, so each request names the last
+//! numbers to others. A node that is frozen or partitioned misses the announcement, so each request names the last
 //! recovery that its sender knew. A member that knows a later one refuses the request, and names that one.
 //!
 //! | refused request | result |
@@ -35,7 +35,7 @@ pub(crate) struct Recoveries {
 /// A recovery that cannot have changed a group, because this node led its majority at the announcement.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Unaffected {
-    by: u64,
+    recovery: u64,
     /// The recovery that the group required until then.
     required: u64,
 }
@@ -71,9 +71,11 @@ impl GroupState {
     pub(super) fn required_recovery(&self) -> u64 {
         match self.recoveries.last() {
             0 => 0,
-            last => {
-                self.unaffected.lock().filter(|it| it.by == last).map_or(last, |it| it.required)
-            }
+            last => self
+                .unaffected
+                .lock()
+                .filter(|it| it.recovery == last)
+                .map_or(last, |it| it.required),
         }
     }
 
@@ -90,7 +92,7 @@ impl GroupState {
     pub(crate) fn exempt_if_leading(&self, recovery: u64) {
         if self.engine().is_some_and(|it| it.status().role == Role::Leader) {
             let required = self.required_recovery();
-            *self.unaffected.lock() = Some(Unaffected { by: recovery, required });
+            *self.unaffected.lock() = Some(Unaffected { recovery, required });
         }
     }
 

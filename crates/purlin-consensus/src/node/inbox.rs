@@ -160,7 +160,8 @@ impl RawHandler for Inbox {
     }
 }
 
-/// A follower redirects a command instead, because the recovery may not concern its leader.
+/// Refuses a request that was made before a recovery. A follower redirects a command instead, because
+/// the recovery may not concern its leader.
 fn refuse_outdated(
     engine: &Engine,
     mut request: RawRequest<'_, '_>,

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, ops::Range};
 
 use super::{
-    ANNOUNCED_KEY, RECOVERED_KEY, VERSION_KEY, Write,
+    RECOVERED_KEY, VERSION_KEY, Write,
     record::{self, Record},
 };
 
@@ -68,8 +68,9 @@ impl LocalCopy {
         self.entries.get(key).map(|(_, value)| value.as_str())
     }
 
-    pub(super) fn last_recovery(&self) -> u64 {
-        self.value(ANNOUNCED_KEY).and_then(|it| it.parse().ok()).unwrap_or(0)
+    /// Returns the time that `key` holds, or 0.
+    pub(super) fn time(&self, key: &str) -> u64 {
+        self.value(key).and_then(|it| it.parse().ok()).unwrap_or(0)
     }
 
     pub(super) fn lost_revisions(&self) -> Option<Range<u64>> {

@@ -21,7 +21,8 @@ use purlin_host::{Alarm, BoxError, BoxFuture, DataDir};
 use tokio::time::sleep;
 
 use super::{
-    ANNOUNCED_KEY, Catalogue, Inner, MAIN, RECOVERED_KEY, VERSION_KEY, Wanted, Write,
+    ANNOUNCED_KEY, Catalogue, ESTABLISHED_KEY, Inner, MAIN, RECOVERED_KEY, VERSION_KEY, Wanted,
+    Write,
     copy::{Entries, LocalCopy},
     put,
     record::{self, Record},
@@ -39,6 +40,8 @@ const SET_ASIDE_FILE: &str = "second-founding";
 const SEQUENCE_GAP: u64 = 1_000_000;
 /// Only a jump to the time takes the revision of `main` this far.
 const RAISED_REVISION_MIN: u64 = 1 << 50;
+/// A founding that changed its members longer ago is in use, so old disks or a wrong clock must not stop it.
+const STOPS_WITHIN: Duration = Duration::from_secs(3_600);
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 const SET_ASIDE: &str = "this node belongs to a second founding of the cluster, and has stopped its Raft \
                          groups: move its data directory aside to keep that data, list other members in \
@@ -220,14 +223,15 @@ impl Catalogue {
     /// Waits for a voter of an earlier founding of `main` that works, and whose history this node refuses.
     ///
     /// The earlier founding has replaced its first members, or those could not have founded another.
+    /// If both foundings have changed their members, the founding with the later change stops.
     /// A restored cluster never stops, and neither does one that meets a single recovered node.
     pub(super) async fn watch_foundings(&self, main: &Group<Coordination>) -> NodeName {
-        let transport = self.0.rpc.transport();
+        let (transport, mut was_founder) = (self.0.rpc.transport(), false);
         loop {
             sleep(CHECK_EVERY).await;
             let replica = self.0.raft.stored_replicas(&[MAIN.to_owned()]).remove(MAIN);
             let Some((replica, status)) = replica.zip(main.status()) else {
-                transport.set_established(false);
+                transport.set_established(None);
                 continue;
             };
             if replica.last.is_none() && !self.copy().exists {
@@ -236,18 +240,36 @@ impl Catalogue {
             let has_first_members = replica.recoveries == 0 && replica.members_index == Some(0);
             let works =
                 status.leader.is_some() && matches!(status.role, Role::Leader | Role::Follower);
+            let has_changed = replica.members_index > Some(0);
+            was_founder |= has_first_members && replica.votes;
+            if (has_changed || status.is_joint)
+                && !has_first_members
+                && std::mem::take(&mut was_founder)
+            {
+                self.0
+                    .established_at
+                    .store(self.0.rpc.clock().wall().as_millis(), Ordering::Relaxed);
+            }
+            let established_at = self.copy().time(ESTABLISHED_KEY);
             transport.set_established(
-                replica.votes
-                    && works
-                    && status.voters.len() > 1
-                    && replica.members_index > Some(0),
+                (replica.votes && works && status.voters.len() > 1 && has_changed)
+                    .then_some(established_at),
             );
+            let age = Duration::from_millis(
+                self.0.rpc.clock().wall().as_millis().abs_diff(established_at),
+            );
+            let is_young = age < STOPS_WITHIN && replica.recoveries == 0;
+            let is_earlier = |theirs: u64| {
+                has_first_members || (is_young && (1..established_at).contains(&theirs))
+            };
             let is_restored =
                 transport.history().borrow().as_ref().is_some_and(|it| it.is_restored());
             let mut foreign = transport.foreign_nodes().into_iter();
-            let earlier = foreign
-                .find(|it| it.history.is_established() && !status.voters.contains(&it.node.name));
-            if let Some(earlier) = earlier.filter(|_| has_first_members && !is_restored) {
+            let earlier = foreign.find(|it| {
+                it.history.established().is_some_and(is_earlier)
+                    && !status.voters.contains(&it.node.name)
+            });
+            if let Some(earlier) = earlier.filter(|_| !is_restored) {
                 return earlier.node.name;
             }
         }

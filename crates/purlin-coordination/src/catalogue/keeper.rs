@@ -13,7 +13,7 @@ use purlin_net::policy::{Action, BuiltIn};
 use tokio::time::sleep;
 
 use super::{
-    ANNOUNCED_KEY, Catalogue, MAIN, PREFIX, VERSION_KEY, Write,
+    ANNOUNCED_KEY, Catalogue, ESTABLISHED_KEY, MAIN, PREFIX, VERSION_KEY, Write,
     copy::{self, Entries, LocalCopy},
     marks,
     record::{self, Record},
@@ -57,7 +57,7 @@ impl Catalogue {
             if was_read {
                 let mut writes =
                     Box::pin(self.outdated_records(&replicas, &mut stale_rounds)).await;
-                writes.extend(self.unrecorded_recovery().filter(|_| !replicas.is_empty()));
+                writes.extend(self.unrecorded_times().into_iter().filter(|_| !replicas.is_empty()));
                 let written = Box::pin(self.write_and_refresh(writes)).await;
                 if let Err(error) =
                     written.and(Box::pin(self.start_autopilot(replicas.get(MAIN))).await)
@@ -104,7 +104,7 @@ impl Catalogue {
     }
 
     pub(super) async fn replace_copy(&self, new: LocalCopy) {
-        self.0.raft.last_recovery().fetch_max(new.last_recovery(), Ordering::Relaxed);
+        self.0.raft.last_recovery().fetch_max(new.time(ANNOUNCED_KEY), Ordering::Relaxed);
         self.save(&new).await;
         self.0.copy.send_replace(Arc::new(new));
     }
@@ -114,10 +114,10 @@ impl Catalogue {
         self.save(&self.copy()).await;
     }
 
-    /// The file also gets a recovery that `main` has not recorded yet, because a restart must not forget it.
+    /// Writes the file. It also gets a recovery that `main` has not recorded yet, because a restart must not forget it.
     async fn save(&self, copy: &LocalCopy) {
         let mut copy = Cow::Borrowed(copy);
-        if self.last_recovery() > copy.last_recovery() {
+        if self.last_recovery() > copy.time(ANNOUNCED_KEY) {
             copy.to_mut().entries.entry(ANNOUNCED_KEY.to_owned()).or_default().1 =
                 self.last_recovery().to_string();
         }
@@ -179,14 +179,22 @@ impl Catalogue {
         self.refresh(false).await
     }
 
-    /// Returns the write that records the last recovery, for the members that start later.
-    fn unrecorded_recovery(&self) -> Option<Write> {
-        let (copy, recovery) = (self.copy(), self.last_recovery());
-        (recovery > copy.last_recovery()).then(|| Write {
-            key: ANNOUNCED_KEY.to_owned(),
-            value: Some(recovery.to_string()),
-            if_modified: Some(copy.modified(ANNOUNCED_KEY)),
-        })
+    /// Lists the writes that record the first change of `main` and the last recovery.
+    fn unrecorded_times(&self) -> Vec<Write> {
+        let copy = self.copy();
+        let write = |(key, time): (&str, u64)| {
+            (time > copy.time(key)).then(|| Write {
+                key: key.to_owned(),
+                value: Some(time.to_string()),
+                if_modified: Some(copy.modified(key)),
+            })
+        };
+        let is_due = copy.time(ESTABLISHED_KEY) == 0;
+        let established_at = if is_due { self.0.established_at.load(Ordering::Relaxed) } else { 0 };
+        [(ANNOUNCED_KEY, self.last_recovery()), (ESTABLISHED_KEY, established_at)]
+            .into_iter()
+            .filter_map(write)
+            .collect()
     }
 
     /// Lists the records that this node must write or delete.

@@ -252,3 +252,21 @@ fn main_is_founded_under_a_history_that_a_program_has_set() -> Result<(), Failur
     settle(&mut world)?;
     put(world.run_for(secs(10))?, "stored")
 }
+
+#[test]
+fn a_second_founding_stops_even_if_it_has_added_a_voter() -> Result<(), Failure> {
+    let mut world = wipe_the_first_voter(|it| _ = it.crash("n2").crash("n3"))?;
+    world
+        .run_for(secs(20))?
+        .start_with("n4", |node| node.raft_voters(["n1"]))?
+        .run_for(secs(10))?;
+    world.on("n1", async |node| {
+        let voters = ["n1", "n4"].map(|name| name.parse().unwrap()).into();
+        node.raft().unwrap().set_members("main", &voters, &[].into(), secs(20)).await.unwrap();
+    })?;
+    put(world.run_for(secs(5))?, "of the second founding")?;
+    world.restart("n2")?.restart("n3")?.run_for(secs(12))?;
+    assert!(put(&mut world, "refused").is_err());
+    assert_eq!(get(&mut world, "n2")?, Some(b"kept".to_vec()));
+    Ok(())
+}
