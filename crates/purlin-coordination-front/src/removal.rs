@@ -268,7 +268,11 @@ async fn remove_from_group(
         && group.leader.as_deref() == Some(name.as_str())
         && let Some(next_leader) = staying.intersection(&available).next()
     {
-        raft.transfer(&group.name, next_leader, RETRY_FOR).await?;
+        match raft.transfer(&group.name, next_leader, RETRY_FOR).await {
+            // Another removal has taken that vote. The change below reports it.
+            Err(ManageError::Refused(why)) if why.contains("does not vote") => {}
+            result => result?,
+        }
     }
     let mut refusal = ManageError::Refused(format!(
         "group {} {NO_MAJORITY} without {name}: add a node, or forget its down voters first, or wait until a hold has ended",

@@ -43,7 +43,7 @@ pub(crate) struct Epoch {
     /// The number of manual recoveries of the group.
     pub(crate) recoveries: u32,
     /// Distinguishes recoveries made on different sides of a partition.
-    mark: u64,
+    pub(crate) mark: u64,
 }
 
 impl Epoch {

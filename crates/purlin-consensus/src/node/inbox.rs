@@ -73,10 +73,11 @@ impl RawHandler for Inbox {
         if let (RequestKind::Ended, Some(inner)) = (self.kind, &inner) {
             return ending::on_ended(Raft(Arc::clone(inner)), head.group, request, body);
         }
-        if let (RequestKind::DiskSpace, Some(group_state)) = (self.kind, &group_state) {
+        if let (RequestKind::DiskSpace, Some(inner), Some(_)) = (self.kind, &inner, &group_state) {
+            let has_space = Raft(Arc::clone(inner)).has_disk_space();
             if let Some(responder) = request.responder.take() {
                 // Sending fails only if the caller is no longer waiting.
-                drop(responder.reply(|into| into.encode(&group_state.disk_space.has_space())));
+                drop(responder.reply(|into| into.encode(&has_space)));
             }
             return;
         }

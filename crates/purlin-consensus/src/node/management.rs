@@ -163,6 +163,14 @@ pub(super) async fn execute(
     let done = async {
         match operation {
             ManageRequest::Members { voters, learners, replaces } => {
+                let planned = replaces.as_ref().map(|it| voters - &it.voters).unwrap_or_default();
+                for new in planned {
+                    if !group_state.has_disk_space(&new, TARGET_REPLY_TIMEOUT).await {
+                        return ManageReply::Refused(format!(
+                            "{new} has a full disk, did not reply or has not opened the group"
+                        ));
+                    }
+                }
                 engine.change(voters, learners, replaces.as_ref()).await.into()
             }
             ManageRequest::Readmit { name, log } => engine.readmit(name, *log).await.into(),
@@ -312,7 +320,8 @@ impl Raft {
     pub const MEMBERS_CHANGED: &str = "the members of the group have changed meanwhile";
 
     /// As [`Raft::set_members`], but only if the group still has the members `replaces`. A step that was planned
-    /// before a removal would otherwise add the removed node again. A refused change may have added learners.
+    /// before a removal would otherwise add the removed node again. Each new voter needs free disk space. A
+    /// refused change may have added learners.
     #[doc(hidden)]
     pub async fn replace_members(
         &self,

@@ -12,6 +12,9 @@ use tokio::time::Instant;
 use super::{Raft, group_id};
 use crate::{Group, Machine, engine::Engine};
 
+/// With less free space, a log works only until it has filled its reserved segments. The alarm `disk` has the same limit.
+const FREE_BYTES_MIN: u64 = 16 << 20;
+
 #[doc(hidden)]
 impl Raft {
     /// The start of the names of such groups. Their owner records where they are, so their founding
@@ -26,11 +29,14 @@ impl Raft {
         Some(Group::new(Arc::clone(&running.group_state)))
     }
 
-    /// Whether this node's disk accepts entries.
+    /// Whether this node's disk accepts entries, and has space for another segment of the log.
     #[must_use]
     pub fn has_disk_space(&self) -> bool {
         let health = self.0.log.lock().as_ref().map(SharedLog::health);
+        // Some file systems report no size at all.
+        let space = self.0.disk.space(&self.0.config.dir).filter(|(_, total)| *total > 0);
         health.is_some_and(|it| it.has_space() && !it.has_failed())
+            && space.is_none_or(|(free, _)| free >= FREE_BYTES_MIN)
     }
 
     pub(super) fn is_placed(&self, id: u64) -> bool {

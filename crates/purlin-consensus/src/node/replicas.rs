@@ -70,6 +70,8 @@ pub struct Replica {
     pub is_excluded: bool,
     /// The number of recoveries that the log has been through.
     pub recoveries: u32,
+    /// Differs between two recoveries that did not know of each other.
+    pub recovery_mark: u64,
     /// The term and the index of the last entry. `None` if the log is blank.
     pub last: Option<(u64, u64)>,
     /// The index of the entry that set the members. `None` until that entry is committed.
@@ -110,6 +112,7 @@ pub enum VoteState {
 fn replica_of(engine: &Engine) -> Replica {
     let (status, members) = (engine.status(), engine.member_logs(LAG_MAX));
     let is_voter = members.voters.iter().flatten().any(|(_, log, _)| *log == status.log);
+    let epoch = engine.identity(status.log).epoch;
     let is_working = status.stopped.is_none() && status.role != Role::Stopped;
     Replica {
         log: status.log,
@@ -117,7 +120,8 @@ fn replica_of(engine: &Engine) -> Replica {
         votes: is_voter && is_working && !engine.is_removed(),
         leads: status.role == Role::Leader,
         is_excluded: engine.is_excluded(),
-        recoveries: engine.identity(status.log).epoch.recoveries,
+        recoveries: epoch.recoveries,
+        recovery_mark: epoch.mark,
         last: engine.last(),
         members_index: members.index,
         voters: members.voters,

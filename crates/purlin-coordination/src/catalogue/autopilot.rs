@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use purlin_consensus::{GroupStatus, Role};
+use purlin_consensus::{GroupStatus, Role, node::Replica};
 use purlin_core::NodeName;
 use purlin_host::GroupMembers;
 use tokio::{
@@ -309,11 +309,20 @@ impl Catalogue {
         if let Some(node) = survey.without_method.first() {
             return Err(format!("{node} runs an earlier release"));
         }
+        let own = survey.replicas.get(&self.0.me).and_then(|it| it.get(group));
+        // The log of another recovery accepts no entries from this node.
+        let is_unusable = |it: &Replica| {
+            it.is_excluded
+                || (it.last.is_some()
+                    && own.is_some_and(|own| {
+                        own.recoveries == it.recoveries && own.recovery_mark != it.recovery_mark
+                    }))
+        };
         for (node, host) in hosts {
             let (has_replied, is_marked) =
                 (survey.replicas.contains_key(node), marks.keys().any(|it| it.0 == *node));
             let is_excluded =
-                survey.replicas.get(node).is_some_and(|it| it.values().any(|it| it.is_excluded));
+                survey.replicas.get(node).is_some_and(|it| it.values().any(is_unusable));
             let is_confirmed = match host.state {
                 HostState::Available if is_excluded => false,
                 HostState::Gone => !has_replied,

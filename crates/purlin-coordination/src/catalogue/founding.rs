@@ -238,8 +238,18 @@ impl Catalogue {
                 self.remember_main().await;
             }
             let has_first_members = replica.recoveries == 0 && replica.members_index == Some(0);
-            let works =
-                status.leader.is_some() && matches!(status.role, Role::Leader | Role::Follower);
+            // A follower keeps the name of its last leader after a restart.
+            let alive = self
+                .0
+                .rpc
+                .cluster()
+                .view()
+                .alive()
+                .filter(|it| status.voters.contains(it.name()))
+                .count();
+            let works = alive * 2 > status.voters.len()
+                && status.leader.is_some()
+                && matches!(status.role, Role::Leader | Role::Follower);
             let has_changed = replica.members_index > Some(0);
             was_founder |= has_first_members && replica.votes;
             if (has_changed || status.is_joint)

@@ -652,3 +652,35 @@ fn a_node_with_a_new_disk_gets_leaderships_only_after_it_has_been_ready_for_a_wh
     let later = [3, 20].map(|time| world.run_for(secs(time)).unwrap().at("c", leads).unwrap());
     assert_eq!(later, [false, true]);
 }
+
+#[test]
+fn a_recovered_group_gives_no_vote_to_a_node_with_a_full_disk() {
+    let mut world = with_spares(&["d", "e"]);
+    world.disk("d").limit(world.disk("d").bytes() + (12 << 20));
+    world.crash("b").crash("c").run_for(secs(10)).unwrap().on("a", recover).unwrap();
+    assert_eq!(later_voters(&mut world, "main"), names("a e"));
+}
+
+#[test]
+fn the_step_of_a_removal_gives_no_vote_to_a_node_with_a_full_disk() {
+    let mut world = with_spares(&["d"]);
+    world.disk("d").limit(world.disk("d").bytes() + (12 << 20));
+    let step = async |node: Node| {
+        let before = Some(Members { voters: names("a b c"), learners: names("") });
+        node.raft()
+            .unwrap()
+            .replace_members("main", before, &names("a b d"), &names(""), secs(20))
+            .await
+    };
+    assert!(world.on("a", step).unwrap().unwrap_err().to_string().contains("d has a full disk"));
+}
+
+#[test]
+fn a_voter_of_another_recovery_does_not_keep_a_group_from_growing() {
+    let mut world = with_spares(&["d"]);
+    world.crash("a").crash("b").run_for(secs(10)).unwrap().on("c", recover).unwrap();
+    world.run_for(secs(15)).unwrap().crash("c").crash("d").restart("a").unwrap();
+    world.run_for(secs(10)).unwrap().on("a", recover).unwrap();
+    world.restart("d").unwrap().run_for(secs(15)).unwrap().lose_disk("b").restart("b").unwrap();
+    assert_eq!(later_voters(&mut world, "main"), names("a b"));
+}
