@@ -157,6 +157,16 @@ fn a_restored_cluster_without_raft_refuses_a_disk_from_before() -> Result<(), Fa
     settle(&mut world)
 }
 
+#[test]
+fn a_new_node_that_restarts_before_it_meets_a_restored_cluster_is_admitted() -> Result<(), Failure>
+{
+    let mut world = cluster(3)?;
+    world.on("n1", async |node| node.transport().mark_restored())?;
+    world.run_for(secs(5))?.isolate("n3").lose_disk("n3").restart("n3")?.run_for(secs(5))?;
+    world.crash("n3").heal().restart("n3")?;
+    settle(&mut world)
+}
+
 /// Moves the vote away from the sole first voter, and starts that node with an empty disk.
 fn wipe_the_first_voter(before_start: impl FnOnce(&mut World)) -> Result<World, Failure> {
     let mut world = cluster(1)?;

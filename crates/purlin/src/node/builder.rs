@@ -291,8 +291,11 @@ impl NodeBuilder {
         let mut transport_config =
             transport_config(&config, id.clone(), tls, gossip, self.channels);
         transport_config.network = network;
-        transport_config.history = data.as_deref().map(history::load).transpose()?.flatten();
-        transport_config.has_earlier_data = data.as_deref().is_some_and(crate::DataDir::was_used);
+        if let Some(data) = &data {
+            let has_voters = !config.settings.list("raft.voters").is_empty();
+            transport_config.history = history::load(data)?;
+            transport_config.has_earlier_data = history::has_earlier_data(data, has_voters)?;
+        }
         let stored_history = transport_config.history.clone();
         super::credentials::set_store(&mut transport_config, data.as_deref());
         // A backlog cannot outgrow its credit, which is the lower bound by default.

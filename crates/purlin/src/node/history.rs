@@ -21,6 +21,9 @@ const FILE: &str = "history";
 const FORMAT: &str = "v1";
 const RESTORED: &str = " restored";
 
+/// An empty file. It marks a data dir that was first used with Raft voters, until it has a history. Format 1.
+const AWAITED_FILE: &str = "history.awaited";
+
 /// The delay after a failed write.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
@@ -29,6 +32,27 @@ pub(super) fn load(data: &DataDir) -> Result<Option<History>, DataDirError> {
     let Some(text) = data.read(FILE)? else { return Ok(None) };
     let damaged = || DataDirError::DamagedHistory { path: data.path().join(FILE) };
     decode(&text).map(Some).ok_or_else(damaged)
+}
+
+/// Whether the data dir may hold data of a cluster that had no history.
+///
+/// A cluster with voters has a history before it can be backed up. A node that has always had voters, and has
+/// never met a member, therefore holds nothing that a restore brings again.
+pub(super) fn has_earlier_data(data: &DataDir, has_voters: bool) -> Result<bool, DataDirError> {
+    if !has_voters {
+        end_waiting(data);
+    } else if !data.was_used() {
+        data.replace(&data.path().join(AWAITED_FILE), "")?;
+    }
+    let is_new = data.read(AWAITED_FILE)?.is_some() && !super::known_members::has_met_any(data);
+    Ok(data.was_used() && !is_new)
+}
+
+fn end_waiting(data: &DataDir) {
+    // The file is usually absent.
+    if data.disk().remove(&data.path().join(AWAITED_FILE)).is_ok() {
+        drop(data.disk().sync_dir(data.path()));
+    }
 }
 
 /// Stores each history that differs from the `stored` one.
@@ -42,6 +66,9 @@ pub(super) async fn store(
         let Some(history) = changed else { return };
         while !DataDir::store_if_open(&data, FILE, encode(&history)).await {
             tokio::time::sleep(RETRY_DELAY).await;
+        }
+        if let Some(data) = data.upgrade().filter(|_| stored.is_none()) {
+            data.without_blocking(end_waiting).await;
         }
         stored = Some(history);
     }

@@ -55,6 +55,11 @@ pub(super) fn load(data: Option<&DataDir>) -> (Recorder, MissingMembers) {
     (Recorder { missing: sender, stored }, MissingMembers { missing, reported: BTreeSet::new() })
 }
 
+/// Whether a node with this data dir may ever have seen another member.
+pub(super) fn has_met_any(data: &DataDir) -> bool {
+    !matches!(data.read(FILE), Ok(None))
+}
+
 impl MissingMembers {
     pub(super) fn addresses(&self) -> BTreeSet<SocketAddr> {
         self.missing.borrow().values().copied().collect()
