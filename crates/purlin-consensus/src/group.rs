@@ -610,6 +610,19 @@ impl<M: Machine> Group<M> {
         Ok(self.group_state.member()?.applied().index())
     }
 
+    /// Whether the group has stopped on this running node, so that only another member has its later entries.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn needs_other_member(&self) -> bool {
+        self.group_state.needs_other_member()
+    }
+
+    /// As [`Group::applied_after`], but fails with `NotMember` too if [`Group::needs_other_member`].
+    #[doc(hidden)]
+    pub async fn applied_while_running(&self, seen: u64) -> Result<(), ReadError> {
+        self.group_state.reached_while_running(seen.saturating_add(1)).await
+    }
+
     /// Runs an encoded query ([`Machine::query`]) on the leader. Use it on non-members, which have
     /// no local state for [`Group::linearizable`].
     ///

@@ -301,14 +301,13 @@ impl Coordinator {
     #[purlin_macros::compiled_once]
     pub async fn query(&self, query: &Query) -> Result<QueryResult, ReadError> {
         let here = |it: &Coordination| it.is_readable().then(|| it.answer(query).0);
-        match self.group.linearizable(self.within, here).await {
-            Ok(seen) => seen.into_inner().ok_or_else(|| self.resharding()),
-            Err(ReadError::NotMember { .. }) => {
-                let query = encoded(query);
-                self.decoded(&self.group.query(&query, self.within).await?)
+        if !self.group.needs_other_member() {
+            match self.group.linearizable(self.within, here).await {
+                Err(ReadError::NotMember { .. }) => {}
+                seen => return seen?.into_inner().ok_or_else(|| self.resharding()),
             }
-            Err(error) => Err(error),
         }
+        self.decoded(&self.group.query(&encoded(query), self.within).await?)
     }
 
     /// Waits until the query has something new to report, on a member that has applied entry
@@ -406,8 +405,8 @@ impl Coordinator {
             let seen = self.group.stale(&mut find)?;
             match seen.value {
                 Some(found) => return Ok(found),
-                None => self.group.applied_after(seen.index).await?,
-            };
+                None => self.group.applied_while_running(seen.index).await?,
+            }
         }
     }
 }

@@ -76,6 +76,11 @@ impl Engine {
         }
     }
 
+    /// Whether this member applies no more entries, as after a failed write.
+    pub(crate) fn has_stopped(&self) -> bool {
+        self.0.raft.metrics().borrow_watched().running_state.is_err()
+    }
+
     /// Returns the group's status.
     pub(crate) fn status(&self) -> EngineStatus {
         let metrics = self.0.raft.metrics();

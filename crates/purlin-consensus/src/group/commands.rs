@@ -413,7 +413,11 @@ impl GroupState {
                 max: usize::try_from(max).unwrap_or(usize::MAX),
             },
             Ok(ProposeReply::NoSpace) => ProposeError::NoSpace,
-            Ok(ProposeReply::Stopped) => ProposeError::Stopped,
+            Ok(ProposeReply::Stopped) => {
+                // A stopped leader never names its successor.
+                self.set_leader_hint(None);
+                ProposeError::Stopped
+            }
             Ok(ProposeReply::Lost) | Err(_) => return Err(AttemptError::Unknown),
         };
         Err(self.refused(error, to))

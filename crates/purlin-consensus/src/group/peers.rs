@@ -43,6 +43,12 @@ impl GroupState {
         let Some(engine) = self.engine() else {
             return hint().or_else(|| self.next_contact(&self.contacts.lock()));
         };
+        // A stopped member keeps the name of its last leader.
+        if engine.has_stopped()
+            && let Some(leader) = hint()
+        {
+            return Some(leader);
+        }
         if attempt.is_multiple_of(2) || self.has_new_leader(PROBE_TIMEOUT) {
             return engine.leader().or_else(hint);
         }
@@ -159,7 +165,7 @@ impl GroupState {
         let options = CallOptions { within, key: PartitionKey(self.id), ..CallOptions::default() };
         let call = self.rpc.rpc().call_raw(&peer, method.id(), options, |into| {
             if recovery > 0 && peer.supports(Capabilities::RECOVERIES) {
-                into.encode(&(wire::RECOVERY_MARK, recovery));
+                into.encode(&(wire::RECOVERY_PREFIX, recovery));
             }
             into.encode(&wire::Header { group: self.id });
             into.put(body);

@@ -30,6 +30,9 @@ const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 const MEMBERSHIP_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How often a waiting reader checks that the group still runs on this node.
+const STOP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
 /// The reply to a read index request.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum ReadIndexReply {
@@ -186,7 +189,10 @@ impl GroupState {
                 self.set_leader_hint(None);
                 Err(ReadError::NoQuorum { group: group() })
             }
-            ReadIndexReply::Stopped => Err(ReadError::Stopped { group: group(), node: target }),
+            ReadIndexReply::Stopped => {
+                self.hint.lock().take_if(|hint| *hint == target);
+                Err(ReadError::Stopped { group: group(), node: target })
+            }
         }
     }
 
@@ -225,13 +231,41 @@ impl GroupState {
         query: &[u8],
         deadline: Instant,
     ) -> Result<(u64, Vec<u8>), ReadError> {
-        if self.member().is_ok_and(|engine| engine.rows_fault().is_none()) {
+        if self.readable().is_some() {
             match self.read_here(query, deadline).await {
                 Err(ReadError::NotMember { .. } | ReadError::Stopped { .. }) => {}
                 read => return read,
             }
         }
         self.query(QueryMode::Linearizable, query, deadline).await
+    }
+
+    /// Returns the engine, unless it has stopped or its file is closed, as on a full disk.
+    fn readable(&self) -> Option<Engine> {
+        self.member()
+            .ok()
+            .filter(|engine| engine.rows_fault().is_none() && !self.needs_other_member())
+    }
+
+    pub(super) fn needs_other_member(&self) -> bool {
+        let has_stopped = self.engine.read().as_ref().is_some_and(Engine::has_stopped);
+        has_stopped && !*self.shut_down.borrow() && !self.is_only_voter()
+    }
+
+    /// Waits until this member has applied entry `index`. A stopped one counts as no member.
+    #[purlin_macros::compiled_once]
+    pub(super) async fn reached_while_running(&self, index: u64) -> Result<(), ReadError> {
+        // Polled, because a second subscription for each waiting reader would cost more.
+        let stopped = async {
+            while !self.needs_other_member() {
+                tokio::time::sleep(STOP_CHECK_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            reached = self.reached_as_member(index) => reached,
+            () = stopped => Err(self.not_member()),
+        }
     }
 
     async fn read_here(
@@ -265,9 +299,8 @@ impl GroupState {
             QueryMode::LongPoll(_) => LONG_POLL_MAX,
         };
         let ends = deadline.min(Instant::now() + held + ATTEMPT_MAX);
-        // A member answers a long poll from its own state, so it needs no leader. If its file is closed,
-        // as on a full disk, another member answers.
-        let readable = self.member().ok().filter(|engine| engine.rows_fault().is_none());
+        // A member answers a long poll from its own state, so it needs no leader.
+        let readable = self.readable();
         let (target, followed) = match mode {
             QueryMode::LongPoll(_) if readable.is_some() => (self.me.clone(), None),
             _ => self.find(attempt, deadline).await.ok_or_else(no_leader)?,
@@ -296,7 +329,7 @@ impl GroupState {
         };
         match answered {
             QueryResponse::At(index, answer) => {
-                if self.engine.read().is_none() {
+                if self.engine().is_none_or(|engine| engine.has_stopped()) {
                     self.set_leader_hint(Some(target));
                 }
                 Ok((index, answer))
@@ -327,6 +360,9 @@ impl GroupState {
         mode: QueryMode,
         query: &[u8],
     ) -> QueryResponse {
+        if self.needs_other_member() {
+            return QueryResponse::Stopped;
+        }
         let mut drain = self.rpc.cluster().drain_progress();
         let finishing = async { drop(drain.wait_for(|now| now.phase >= Phase::Finishing).await) };
         tokio::select! {

@@ -104,6 +104,10 @@ impl Cursor {
             if let Some(change) = self.ready.pop_front() {
                 return Ok(change);
             }
+            if self.coordinator.group.needs_other_member() {
+                self.fetch_remote().await?;
+                continue;
+            }
             let (after, prefix) = (self.after, self.prefix.as_str());
             let seen = self.coordinator.group.stale(|machine| {
                 machine.changes(after, prefix, limits::PAGE_MAX).map(|found| {
@@ -123,9 +127,9 @@ impl Cursor {
             self.after = found.through;
             self.ready.extend(found.changes);
             if self.ready.is_empty() && !is_new {
-                match self.coordinator.group.applied_after(index).await {
+                match self.coordinator.group.applied_while_running(index).await {
                     // If this node has left the group, the next iteration asks a member.
-                    Ok(_) | Err(ReadError::NotMember { .. }) => {}
+                    Ok(()) | Err(ReadError::NotMember { .. }) => {}
                     Err(error) => return Err(error.into()),
                 }
             }

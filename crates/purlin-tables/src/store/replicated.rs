@@ -108,7 +108,7 @@ impl Replicated {
             Freshness::Of(Consistency::Stale) => Some(0),
             Freshness::Monotonic | Freshness::News => Some(client.seen()),
         };
-        if question.is_small() {
+        if question.is_small() && (least == Some(0) || !group.needs_other_member()) {
             let read = |machine: &OnDisk<_>| machine.read(|rows| answer(rows, question));
             let read = match least {
                 Some(index) => group
