@@ -116,7 +116,13 @@ impl Gateway {
             };
             let role: BoxFuture<'_, ()> = Box::pin(self.follow_role());
             let view: BoxFuture<'_, ()> = Box::pin(self.follow_directory());
-            futures_util::future::join3(role, view, federation.watch(&self)).await;
+            futures_util::future::join4(
+                role,
+                view,
+                federation.watch(&self),
+                federation.digests.compare(),
+            )
+            .await;
         })
     }
 

@@ -5,12 +5,13 @@
 //! leaders. `admission`, `voter_choice` and `leaving` add, choose and remove members. `reopen` and
 //! `recovery` restore a group, and `ending` deletes it. `quiet` stops the heartbeats of idle
 //! groups. `founding` reports which founding of a group a log belongs to. `damage` opens and
-//! replaces a group's snapshot or file of rows. `placed` serves the groups whose members a balancer chooses.
-//! `replicas` serves the catalogue of groups.
+//! replaces a group's snapshot or file of rows, and `damaged_log` its log. `placed` serves the groups
+//! whose members a balancer chooses. `replicas` serves the catalogue of groups.
 
 mod admission;
 mod config;
 mod damage;
+mod damaged_log;
 mod ending;
 mod error;
 mod founding;
@@ -208,11 +209,24 @@ impl Raft {
         rows: RowsConfig,
         dependencies: Dependencies,
     ) -> Result<Self, StartError> {
+        Self::start_among(&BTreeSet::new(), config, rows, dependencies)
+    }
+
+    /// As [`Raft::start_with`]. If `voters` names another node, a damaged log is rolled back. The caller must
+    /// set a registrar, so that a group whose entries are all lost does not start empty.
+    #[doc(hidden)]
+    pub fn start_among(
+        voters: &BTreeSet<NodeName>,
+        config: RaftConfig,
+        rows: RowsConfig,
+        dependencies: Dependencies,
+    ) -> Result<Self, StartError> {
         config.timing.check()?;
         let Dependencies { cluster, rpc, clock, disk, courier, remote, mut rng } = dependencies;
         let snapshots = config.dir.join("snapshots");
         disk.create_dir(&snapshots).map_err(|error| StartError::Io { path: snapshots, error })?;
-        let log = damage::open_log(&disk, &config)?;
+        let has_peers = voters.iter().any(|voter| *voter != cluster.node().name);
+        let log = damaged_log::open_log(&disk, &config, has_peers)?;
         let leader_timeout = config.timing.election_max;
         let leader_zones = config.leader_zones.clone().into();
         let inner = Arc::new(Inner {
@@ -408,14 +422,29 @@ impl Raft {
     }
 
     async fn open(&self, opening: Opening<'_>, log: &SharedLog) -> Result<Engine, GroupError> {
-        let (inner, name, id) = (&self.0, opening.name, opening.id);
-        let io = |error| GroupError::Io { group: name.to_owned(), error };
+        let opened = async {
+            // Only a failure suggests damage, and the search for it reads the whole log.
+            if opening.previous.is_some() {
+                self.discard_damaged_log(&opening, log).await?;
+            } else {
+                let opened = self.open_engine(&opening, log).await;
+                if opened.is_ok() || !self.discard_damaged_log(&opening, log).await? {
+                    return opened;
+                }
+            }
+            self.open_engine(&opening, log).await
+        };
+        Box::pin(opened)
+            .await
+            .map_err(|error| GroupError::Io { group: opening.name.to_owned(), error })
+    }
+
+    async fn open_engine(&self, opening: &Opening<'_>, log: &SharedLog) -> std::io::Result<Engine> {
+        let (inner, id) = (&self.0, opening.id);
         let machine = (opening.kind.make)();
         let rows = match machine.disk_rows() {
-            Some(_) => Some(Box::pin(self.open_rows(&opening, log)).await.map_err(io)?),
-            None => {
-                Box::pin(self.check_snapshot(&opening, log)).await.map(|()| None).map_err(io)?
-            }
+            Some(_) => Some(Box::pin(self.open_rows(opening, log)).await?),
+            None => Box::pin(self.check_snapshot(opening, log)).await.map(|()| None)?,
         };
         let (seed, drawn) = {
             let mut rng = inner.rng.lock();
@@ -434,7 +463,7 @@ impl Raft {
             id: drawn,
             watch: Arc::clone(&inner.watch),
         };
-        Engine::open(inner.config.engine(inner.rows), dependencies).await.map_err(io)
+        Engine::open(inner.config.engine(inner.rows), dependencies).await
     }
 
     fn snapshots(&self, id: u64) -> Snapshots {

@@ -270,7 +270,7 @@ async fn remove_from_group(
     {
         match raft.transfer(&group.name, next_leader, RETRY_FOR).await {
             // Another removal has taken that vote. The change below reports it.
-            Err(ManageError::Refused(why)) if why.contains("does not vote") => {}
+            Err(ManageError::Refused(why)) if why.ends_with(Raft::NO_VOTER) => {}
             result => result?,
         }
     }

@@ -146,15 +146,15 @@ impl Capability for CoordinationCapability {
             rng: host.fork_rng(),
         };
         let config = Self::raft_config(host, &section, data);
-        let raft = Raft::start_with(config, section.rows, dependencies)?;
-        let catalogue = Catalogue::open(host, &raft)?;
+        let raft = Raft::start_among(voters, config, section.rows, dependencies)?;
+        let catalogue = Catalogue::open(host, &raft, section.rows.scrub_every)?;
         if voters.iter().eq([&host.id().name])
             && raft.stored_replicas(&[MAIN.to_owned()]).is_empty()
         {
             history::wait_for_members(host).await;
         }
         let main = raft.group(MAIN, voters).await?;
-        let catalogue_task = catalogue.start(&main, section.rows.scrub_every);
+        let catalogue_task = catalogue.start(&main);
         let coordinator = Coordinator::new(main.clone());
         let leases = Arc::new(GroupLeases::new(&coordinator, rpc.cluster(), voters));
         let fencing = Fencing { leases, ttl: section.singleton_lease };

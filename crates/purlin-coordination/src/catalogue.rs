@@ -24,6 +24,7 @@ mod marks;
 pub mod plan;
 mod record;
 mod recovery;
+mod second_founding;
 mod settings;
 mod survey;
 #[cfg(test)]
@@ -50,6 +51,7 @@ use tokio::task::AbortHandle;
 
 use self::{copy::LocalCopy, votes::Votes};
 pub use self::{
+    digests::Digests,
     global::{GLOBAL, GlobalGroup},
     majority::Majority,
     marks::{Mark, Marks},
@@ -122,8 +124,7 @@ struct Inner {
     shard_size: OnceLock<growth::ShardSize>,
     /// What a recovered group applies first, by the name of its machine.
     raises: Mutex<BTreeMap<&'static str, founding::Raise>>,
-    /// Each group in which this node's state differs, with the index and the other members.
-    diverged: Mutex<Vec<(String, u64, String)>>,
+    digests: Arc<Digests>,
     global: OnceLock<Weak<dyn GlobalGroup>>,
     /// Whether this node switches the autopilot on, if it turns out to be a founder of `main`.
     starts_autopilot: AtomicBool,
@@ -148,9 +149,9 @@ impl Drop for Task {
 
 impl Catalogue {
     /// Reads this node's copy, and makes the catalogue the registrar of `raft`.
-    pub(crate) fn open(host: &Host, raft: &Raft) -> Result<Self, BoxError> {
+    pub(crate) fn open(host: &Host, raft: &Raft, scrub_every: Duration) -> Result<Self, BoxError> {
         let data = host.data_dir()?;
-        founding::check_not_set_aside(data)?;
+        second_founding::check_not_set_aside(data)?;
         let copy = data.read(copy::FILE)?.map(|text| LocalCopy::parse(&text)).unwrap_or_default();
         raft.last_recovery().fetch_max(copy.time(ANNOUNCED_KEY), Ordering::Relaxed);
         let is_new = raft.stored_replicas(&[MAIN.to_owned()]).is_empty();
@@ -178,7 +179,7 @@ impl Catalogue {
             openers: Mutex::default(),
             shard_size: OnceLock::new(),
             raises: Mutex::default(),
-            diverged: Mutex::default(),
+            digests: Digests::serve(raft, host.rpc()?, scrub_every)?,
             global: OnceLock::new(),
             starts_autopilot: AtomicBool::new(starts_autopilot),
             founded_with_autopilot: AtomicBool::new(data.read(settings::FOUNDER_FILE)?.is_some()),
@@ -188,7 +189,7 @@ impl Catalogue {
         Ok(catalogue)
     }
 
-    pub(crate) fn start(&self, main: &Group<Coordination>, scrub_every: Duration) -> Task {
+    pub(crate) fn start(&self, main: &Group<Coordination>) -> Task {
         self.0.kv.get_or_init(|| Coordinator::new(main.clone()).kv());
         let (catalogue, main) = (self.clone(), main.clone());
         let task = async move {
@@ -199,7 +200,7 @@ impl Catalogue {
                     () = Box::pin(catalogue.pilot()) => {}
                     () = Box::pin(catalogue.pilot_global()) => {}
                     () = Box::pin(catalogue.follow_main()) => {}
-                    () = Box::pin(catalogue.compare_states(scrub_every)) => {}
+                    () = catalogue.0.digests.compare() => {}
                 }
             };
             let earlier = tokio::select! {
@@ -282,7 +283,8 @@ impl Catalogue {
     pub(crate) fn alarms(&self) -> Vec<Alarm> {
         let mut alarms = self.0.votes.borrow().alarms(&self.0.me);
         alarms.extend(self.founding_alarm());
-        alarms.extend(self.divergence_alarms());
+        alarms.extend(self.0.digests.alarms());
+        alarms.extend(self.0.raft.damaged_log_copy().map(|text| Alarm::warning("disk", text)));
         alarms
     }
 

@@ -19,9 +19,9 @@ use purlin_cluster::{
 use purlin_consensus::{
     Dependencies, Group, Raft, RaftConfig, Timing,
     machine::{Destination, EffectKey},
-    node::MessageSink,
+    node::{MessageSink, RowsConfig},
 };
-use purlin_coordination::catalogue::GLOBAL;
+use purlin_coordination::catalogue::{Digests, GLOBAL};
 use purlin_core::{ClusterName, Incarnation, NodeId, NodeName, Outcome};
 use purlin_host::{BoxError, Host};
 use purlin_net::{
@@ -54,6 +54,7 @@ pub(super) struct Federation {
     pub(super) rpc: MembersRpc,
     pub(super) raft: Raft,
     pub(super) global: Group<Directory>,
+    pub(super) digests: Arc<Digests>,
     /// The gateway of each cell to ask first.
     preferred: Mutex<BTreeMap<String, usize>>,
     events: tokio::sync::Mutex<broadcast::Receiver<PeerEvent>>,
@@ -102,11 +103,21 @@ impl Federation {
             remote,
             rng: fork(),
         };
-        let raft = Raft::start(config, dependencies)?;
+        let raft =
+            Raft::start_among(&gateway.config.voters, config, RowsConfig::default(), dependencies)?;
+        let digests = gateway.catalogue.global_digests(&raft, &rpc)?;
         raft.set_registrar(Box::new(founding::Hooks(Arc::downgrade(gateway))));
         let global = raft.group(GLOBAL, &gateway.config.voters).await?;
         host.wan().get_or_init(|| transport);
-        Ok(Self { cell_id, rpc, raft, global, preferred: Mutex::default(), events: events.into() })
+        Ok(Self {
+            cell_id,
+            rpc,
+            raft,
+            global,
+            digests,
+            preferred: Mutex::default(),
+            events: events.into(),
+        })
     }
 
     /// Adds the configured delay to new peers, and notes refused connections.

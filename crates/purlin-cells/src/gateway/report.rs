@@ -104,6 +104,12 @@ impl Gateway {
         {
             alarms.push(Alarm::warning("gateway", format!("cells.cert: {text}")));
         }
+        if let Ok(federation) = self.federation() {
+            alarms.extend(federation.digests.alarms());
+            alarms.extend(
+                federation.raft.damaged_log_copy().map(|text| Alarm::warning("disk", text)),
+            );
+        }
         let has_started = self.started.elapsed() >= STARTS_WITHIN;
         if has_started {
             alarms.extend(

@@ -408,6 +408,7 @@ fn change_home(
 impl Machine for Directory {
     const NAME: &'static str = "cells-directory";
     const VERSION: u32 = 1;
+    const COMPARES_STATE: bool = true;
     type Command = Command;
     type Reply = Result<u64, CellError>;
 

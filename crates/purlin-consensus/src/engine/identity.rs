@@ -75,16 +75,12 @@ pub(crate) struct Identity {
 
 /// Returns the number of `log`. A log without a number durably gets `random_id`.
 pub(super) async fn id_of(log: &GroupLog, random_id: u64) -> io::Result<u64> {
-    let is_repaired = log.meta(REPAIRED).is_some_and(|mark| !mark.is_empty());
-    let known = log.meta(ID).filter(|_| !is_repaired);
-    let Some(known) = known else {
-        if is_repaired {
-            // A repaired log may have lost votes or acknowledged entries, so it gets a new number.
-            log.note_meta(REPAIRED, Bytes::new());
-        }
+    let Some(known) = log.meta(ID).filter(|_| !is_repaired(log)) else {
         // Persist the number first, because all later votes and acknowledgements depend on it.
-        let bytes = Bytes::copy_from_slice(&random_id.to_le_bytes());
-        durable(|done| log.put_meta(ID, bytes, done)).await?;
+        renumber(log, random_id).await?;
+        if is_repaired(log) {
+            durable(|done| log.put_meta(REPAIRED, Bytes::new(), done)).await?;
+        }
         return Ok(random_id);
     };
     let bytes: [u8; 8] = known[..].try_into().map_err(|_wrong_length| {
@@ -92,6 +88,11 @@ pub(super) async fn id_of(log: &GroupLog, random_id: u64) -> io::Result<u64> {
         io::Error::new(io::ErrorKind::InvalidData, text)
     })?;
     Ok(u64::from_le_bytes(bytes))
+}
+
+/// Whether `log` may have lost votes or acknowledged entries, and has not got its new number yet.
+pub(crate) fn is_repaired(log: &GroupLog) -> bool {
+    log.meta(REPAIRED).is_some_and(|mark| !mark.is_empty())
 }
 
 /// Returns the number of `log` without opening its group.

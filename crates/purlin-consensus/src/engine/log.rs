@@ -75,7 +75,11 @@ impl Log {
     /// Returns the last entry that was known to be committed, if the log still has it.
     pub(super) fn committed(&self) -> io::Result<Option<LogId>> {
         let Some(bytes) = self.log.meta(COMMITTED) else { return Ok(None) };
-        Ok(decode_log_id(&bytes)?.filter(|id| id.index < self.log.bounds().end))
+        let Some(id) = decode_log_id(&bytes)?.filter(|id| id.index < self.log.bounds().end) else {
+            return Ok(None);
+        };
+        // A repair that has lost a truncation brings back the entries that were replaced.
+        Ok(self.entry(id.index)?.is_none_or(|entry| entry.log_id == id).then_some(id))
     }
 
     fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
@@ -231,7 +235,11 @@ impl RaftLogStorage<Types> for Log {
             return Ok(None);
         }
         let Some(bytes) = self.log.meta(COMMITTED) else { return Ok(None) };
-        Ok(decode_log_id(&bytes)?.min(self.get_log_state().await?.last_log_id))
+        match (decode_log_id(&bytes)?, self.get_log_state().await?.last_log_id) {
+            // Only the earlier entries of the same leader are known to be committed too.
+            (Some(id), Some(last)) if id.leader_id == last.leader_id => Ok(Some(id.min(last))),
+            _ => self.committed(),
+        }
     }
 
     async fn append<I>(&mut self, entries: I, flushed: IOFlushed<Types>) -> io::Result<()>
@@ -333,6 +341,24 @@ mod tests {
             .expect("saving the commit index needs no flush");
         let committed = log.read_committed().await.expect("the commit index is readable");
         assert_eq!(committed, Some(log_id(1, refused - 1)));
+    }
+
+    #[tokio::test]
+    async fn entries_that_a_later_leader_may_have_replaced_do_not_count_as_committed() {
+        let disk = FaultyDisk::new(1).mount();
+        let shared = SharedLog::open(disk, Path::new("/log"), SharedLogConfig::default());
+        let group = shared.expect("an empty log").group(GroupId(1));
+        let applied = AppliedState::new(1, Box::new(Hosted::<Ledger>::new()));
+        let log = Log::open(group.clone(), Arc::default(), Arc::default(), applied);
+        let mut log = log.expect("the empty log opens");
+        let entry = encode_entry(&Entry { log_id: log_id(1, 0), payload: Payload::Blank });
+        durable(|done| group.append(vec![(0, entry)], done))
+            .await
+            .expect("the disk has free space");
+        for index in [0, 5] {
+            log.save_committed(Some(log_id(2, index))).await.expect("it needs no flush");
+            assert_eq!(log.read_committed().await.expect("the log is readable"), None);
+        }
     }
 
     #[tokio::test]

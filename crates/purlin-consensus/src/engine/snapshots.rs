@@ -186,7 +186,7 @@ impl Snapshots {
 
     /// As [`Snapshots::run`], for work that flushes nothing and so takes no simulated time. A panic
     /// of `work` continues in the caller.
-    pub(super) async fn offload<T: Send + 'static>(
+    pub(crate) async fn offload<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<T> {

@@ -1,4 +1,4 @@
-//! Opens the node's log, and a group's snapshot or file of rows. Replaces those two if they are damaged.
+//! Opens a group's snapshot or file of rows. Replaces them if they are damaged.
 //!
 //! | situation | action |
 //! |---|---|
@@ -16,12 +16,9 @@ use std::{
 use futures_util::future::BoxFuture;
 use purlin_core::NodeName;
 use purlin_rows::Fault;
-use purlin_store::{
-    Disk, OpenError, SharedLog,
-    shared::{self, GroupId, SharedOpenError},
-};
+use purlin_store::{SharedLog, shared::GroupId};
 
-use super::{GroupError, Inner, Kind, Raft, RaftConfig, ReopenMode, StartError};
+use super::{GroupError, Inner, Kind, Raft, ReopenMode};
 use crate::{
     engine::{Engine, OpenRows, SnapshotCheck},
     group::GroupState,
@@ -41,34 +38,6 @@ pub(super) struct Opening<'a> {
     pub(super) contacts: &'a BTreeSet<NodeName>,
     /// The stopped engine whose files are opened again.
     pub(super) previous: Option<Engine>,
-}
-
-/// Opens the log of all groups. If only its end is missing, each group keeps its entries under a new log
-/// number. Such a log votes again when a majority has admitted it, or when an operator recovers from it.
-pub(super) fn open_log(disk: &Arc<dyn Disk>, config: &RaftConfig) -> Result<SharedLog, StartError> {
-    let dir = config.dir.join("log");
-    let open = || SharedLog::open(Arc::clone(disk), &dir, config.log.clone());
-    let opened = open();
-    let Err(SharedOpenError::Log { error: OpenError::Shortened { last, flushed, .. }, .. }) =
-        &opened
-    else {
-        return Ok(opened?);
-    };
-    let failed = |why: String| StartError::Io { path: dir.clone(), error: io::Error::other(why) };
-    let found = shared::verify(&**disk, &dir).map_err(|error| failed(error.to_string()))?;
-    if found.groups.iter().any(|group| !group.lost.is_empty()) {
-        let advice = format!("`purlin raft log verify {}` lists the damage", dir.display());
-        return Err(failed(format!(
-            "the log was cut short, and lacks earlier entries too; {advice}"
-        )));
-    }
-    tracing::error!(
-        dir = %dir.display(), %last, %flushed,
-        "the Raft log was cut short: this node does not vote until a majority admits it again; \
-         without one, see `purlin recover`"
-    );
-    shared::repair(&**disk, &dir).map_err(|error| failed(error.to_string()))?;
-    Ok(open()?)
 }
 
 impl Raft {
@@ -170,7 +139,11 @@ impl Raft {
     }
 
     /// Whether a majority follows a leader. This member does not count, because it is stopped.
-    async fn has_majority_elsewhere(&self, opening: &Opening<'_>, log: &SharedLog) -> bool {
+    pub(super) async fn has_majority_elsewhere(
+        &self,
+        opening: &Opening<'_>,
+        log: &SharedLog,
+    ) -> bool {
         let inner = &self.0;
         let mut voters = opening.contacts.clone();
         if let Some(previous) = &opening.previous {

@@ -187,7 +187,7 @@ pub(super) async fn execute(
 async fn transfer_leadership(engine: &Engine, to: &NodeName) -> ManageReply {
     let status = engine.status();
     if !status.voters.contains(to) {
-        return ManageReply::Refused(format!("{to} does not vote in this group"));
+        return ManageReply::Refused(format!("{to} {}", Raft::NO_VOTER));
     }
     if status.leader.as_ref() == Some(to) {
         return ManageReply::Done;
@@ -318,6 +318,9 @@ impl Raft {
     /// The refusal of [`Raft::replace_members`] for a group with other members.
     #[doc(hidden)]
     pub const MEMBERS_CHANGED: &str = "the members of the group have changed meanwhile";
+    /// The end of the refusal of [`Raft::transfer`] to a node without a vote.
+    #[doc(hidden)]
+    pub const NO_VOTER: &str = "does not vote in this group";
 
     /// As [`Raft::set_members`], but only if the group still has the members `replaces`. A step that was planned
     /// before a removal would otherwise add the removed node again. Each new voter needs free disk space. A

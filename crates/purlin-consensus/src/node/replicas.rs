@@ -60,7 +60,7 @@ pub trait Registrar: Send + Sync + 'static {
 pub struct Replica {
     /// The number of its log.
     pub log: u64,
-    /// Whether the node has opened the group. If not, only `log` is known.
+    /// Whether the node has opened the group. If not, only `log` and `is_damaged` are known.
     pub is_open: bool,
     /// Whether the log votes, by its own list of members, and the group runs on this node.
     pub votes: bool,
@@ -81,7 +81,7 @@ pub struct Replica {
     pub voters: Vec<Vec<(NodeName, u64, bool)>>,
     /// The members that do not vote.
     pub learners: BTreeSet<NodeName>,
-    /// Whether its file of rows is known to be damaged.
+    /// Whether its file of rows is known to be damaged, or its unopened log was repaired.
     pub is_damaged: bool,
     /// The first voters, if the log is blank and its node is one of them.
     pub founders: BTreeSet<NodeName>,
@@ -182,7 +182,12 @@ impl Raft {
                 Ok(engine) => replica_of(&engine),
                 Err(_) if self.has_ended(id.0) => return None,
                 Err(_) => {
-                    Replica { log: identity::stored_id(&log.group(id))?, ..Replica::default() }
+                    let is_damaged = identity::is_repaired(&log.group(id));
+                    Replica {
+                        log: identity::stored_id(&log.group(id))?,
+                        is_damaged,
+                        ..Replica::default()
+                    }
                 }
             };
             Some((name.clone(), replica))

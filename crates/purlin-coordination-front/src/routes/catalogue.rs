@@ -344,7 +344,7 @@ fn describe<'a>(step: &'a Step, survey: &Survey) -> (&'static str, Option<&'a No
                 text += "; this copy is damaged, and no voter has an intact one";
             }
             if step.group == MAIN {
-                text += ", and each sequence skips 1,000,000 numbers";
+                text += "; each sequence of this copy skips 1,000,000 numbers, and one that it lacks begins again";
             }
             ("recover", Some(node), text)
         }

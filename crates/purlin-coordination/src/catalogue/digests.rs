@@ -3,21 +3,21 @@
 //! A group's leader appends a marker once in each `raft.scrub_every`, and every member hashes its state at
 //! that entry. Each member judges only itself, so the alarm names the node that needs a new copy.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use purlin_consensus::{Role, node::Digest};
+use parking_lot::Mutex;
+use purlin_cluster::MembersRpc;
+use purlin_consensus::{Raft, Role, node::Digest};
 use purlin_core::NodeName;
 use purlin_host::Alarm;
-use purlin_net::rpc::Method;
+use purlin_net::rpc::{Method, Rejection, ServeError};
 use tokio::time::{Instant, sleep, timeout};
-
-use super::Catalogue;
 
 pub(crate) const DIGEST_METHOD: &str = "purlin-catalogue.digest";
 /// The request names a group. The reply has the node's release, and its last digest.
-pub(super) const DIGEST: Method<String, (String, Option<Digest>)> = Method::new(DIGEST_METHOD);
+const DIGEST: Method<String, (String, Option<Digest>)> = Method::new(DIGEST_METHOD);
 /// Two releases may encode one state differently.
-pub(super) const RELEASE: &str = env!("CARGO_PKG_VERSION");
+const RELEASE: &str = env!("CARGO_PKG_VERSION");
 const REPLY_WITHIN: Duration = Duration::from_secs(2);
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
@@ -44,11 +44,44 @@ impl Comparison {
     }
 }
 
-impl Catalogue {
-    /// Never returns.
-    pub(super) async fn compare_states(&self, period: Duration) {
+/// Compares the groups of one Raft service. A gateway has a second one for the global group.
+#[derive(Debug)]
+pub struct Digests {
+    raft: Raft,
+    rpc: MembersRpc,
+    pub(super) period: Duration,
+    /// Each group in which this node's state differs, with the index and the other members.
+    diverged: Mutex<Vec<(String, u64, String)>>,
+}
+
+impl Digests {
+    /// Begins to answer the other members.
+    pub(super) fn serve(
+        raft: &Raft,
+        rpc: &MembersRpc,
+        period: Duration,
+    ) -> Result<Arc<Self>, ServeError> {
+        let digests = Arc::new(Self {
+            raft: raft.clone(),
+            rpc: rpc.clone(),
+            period,
+            diverged: Mutex::default(),
+        });
+        // It owns the handlers' table, so a strong reference would be a cycle.
+        let weak = Arc::downgrade(&digests);
+        rpc.serve(DIGEST, move |_, group| {
+            let reply = weak.upgrade().map(|it| (RELEASE.to_owned(), it.raft.last_digest(&group)));
+            std::future::ready(reply.ok_or_else(|| Rejection::new("the node stopped")))
+        })?;
+        Ok(digests)
+    }
+
+    /// Compares each group once in each period. Never returns.
+    #[purlin_macros::compiled_once]
+    pub async fn compare(&self) {
+        let period = self.period;
         // A node that restarts more often than the period must still take part.
-        let (raft, first_after) = (&self.0.raft, period / 24);
+        let (raft, first_after) = (&self.raft, period / 24);
         let mut all = BTreeMap::<String, Comparison>::new();
         loop {
             sleep(first_after.clamp(PAUSE_MIN, PAUSE_MAX)).await;
@@ -73,7 +106,7 @@ impl Catalogue {
                 }
                 all.insert(group, it);
             }
-            *self.0.diverged.lock() = diverged;
+            *self.diverged.lock() = diverged;
             // One group in each round, because a member keeps a view of the rows until it has hashed them.
             let leads =
                 |group: &str| raft.status_of(group).is_some_and(|it| it.role == Role::Leader);
@@ -88,12 +121,14 @@ impl Catalogue {
     /// Asks the members whose digest is not known yet.
     async fn ask_members(&self, group: &str, it: &mut Comparison) {
         let Some(own) = it.own.filter(|_| it.rounds < ROUNDS_MAX) else { return };
-        let Some(status) = self.0.raft.status_of(group) else { return };
+        let Some(status) = self.raft.status_of(group) else { return };
         let mut members = Vec::from_iter(status.voters.into_iter().chain(status.learners));
-        members.retain(|node| *node != self.0.me && !it.agrees.contains_key(node));
+        members.retain(|node| {
+            *node != self.rpc.cluster().node().name && !it.agrees.contains_key(node)
+        });
         it.rounds = if members.is_empty() { ROUNDS_MAX } else { it.rounds + 1 };
         for (node, reply) in
-            self.0.rpc.call_each(members, DIGEST, &group.to_owned(), REPLY_WITHIN).await
+            self.rpc.call_each(members, DIGEST, &group.to_owned(), REPLY_WITHIN).await
         {
             if let Ok((release, Some(other))) = reply
                 && (release.as_str(), other.marker) == (RELEASE, own.marker)
@@ -103,7 +138,9 @@ impl Catalogue {
         }
     }
 
-    pub(super) fn divergence_alarms(&self) -> Vec<Alarm> {
+    /// Returns an error for each group in which this node's state differs.
+    #[must_use]
+    pub fn alarms(&self) -> Vec<Alarm> {
         let alarm = |(group, index, others): &(String, u64, String)| {
             let text = format!(
                 "this node's state of group {group} differs from that of {others} at entry {index}, so its \
@@ -111,6 +148,6 @@ impl Catalogue {
             );
             Alarm::error("diverged", text)
         };
-        self.0.diverged.lock().iter().take(purlin_host::measure::ITEMS_MAX).map(alarm).collect()
+        self.diverged.lock().iter().take(purlin_host::measure::ITEMS_MAX).map(alarm).collect()
     }
 }

@@ -5,8 +5,8 @@
 //! | `main` | no reachable node has a copy of the catalogue, or the cluster's history |
 //! | any other | `main` has recorded its blank logs, and had no record with other logs |
 //!
-//! First voters that reach no copy cannot tell a loss from a first start, and found `main` again. They
-//! stop when they meet a voter of the earlier cluster.
+//! First voters that reach no copy cannot tell a loss from a first start, and found `main` again.
+//! `second_founding` stops them.
 
 use std::{
     collections::BTreeMap,
@@ -15,17 +15,16 @@ use std::{
 };
 
 use bytes::Bytes;
-use purlin_consensus::{Group, Hosted, Machine, Raft, Role, hosted::Request, node::Registrar};
+use purlin_consensus::{Hosted, Machine, Raft, hosted::Request, node::Registrar};
 use purlin_core::NodeName;
-use purlin_host::{Alarm, BoxError, BoxFuture, DataDir};
-use tokio::time::sleep;
+use purlin_host::{Alarm, BoxFuture};
 
 use super::{
-    ANNOUNCED_KEY, Catalogue, ESTABLISHED_KEY, Inner, MAIN, RECOVERED_KEY, VERSION_KEY, Wanted,
-    Write,
+    ANNOUNCED_KEY, Catalogue, Inner, MAIN, RECOVERED_KEY, VERSION_KEY, Wanted, Write,
     copy::{Entries, LocalCopy},
     put,
     record::{self, Record},
+    second_founding::SET_ASIDE,
     settings::wanted_key,
 };
 use crate::{
@@ -34,18 +33,11 @@ use crate::{
     machine::{Command, Txn, advance::Advance, shard::Control},
 };
 
-/// Marks the data dir of a second founding that has stopped.
-const SET_ASIDE_FILE: &str = "second-founding";
 /// The numbers that each sequence skips after a recovery, as after a restore.
 const SEQUENCE_GAP: u64 = 1_000_000;
 /// Only a jump to the time takes the revision of `main` this far.
 const RAISED_REVISION_MIN: u64 = 1 << 50;
-/// A founding that changed its members longer ago is in use, so old disks or a wrong clock must not stop it.
-const STOPS_WITHIN: Duration = Duration::from_secs(3_600);
-const CHECK_EVERY: Duration = Duration::from_secs(1);
-const SET_ASIDE: &str = "this node belongs to a second founding of the cluster, and has stopped its Raft \
-                         groups: move its data directory aside to keep that data, list other members in \
-                         cluster.seeds, and start it again";
+const READ_WITHIN: Duration = Duration::from_secs(1);
 
 /// Encodes the requests that raise a machine's counters above the given number.
 pub(super) type Raise = Box<dyn Fn(u64) -> Vec<Bytes> + Send>;
@@ -132,19 +124,6 @@ impl Registrar for Hooks {
     }
 }
 
-pub(super) fn check_not_set_aside(data: &DataDir) -> Result<(), BoxError> {
-    match data.read(SET_ASIDE_FILE)? {
-        None => Ok(()),
-        Some(_) => Err(format!(
-            "{} holds a second founding of the cluster: move it aside, list other members in \
-             cluster.seeds, and start the node again; to read its data apart from the cluster, delete \
-             the file {SET_ASIDE_FILE} in it",
-            data.path().display()
-        )
-        .into()),
-    }
-}
-
 impl Catalogue {
     /// Makes each recovered group with the machine `M` first apply the commands that `raise` returns. Its
     /// argument is the Unix time in microseconds. They must keep the machine's tokens and ids from repeating.
@@ -157,7 +136,7 @@ impl Catalogue {
     /// lost a whole store, so an empty one must count from there.
     #[purlin_macros::compiled_once]
     pub async fn last_loss(&self) -> Option<u64> {
-        let revision = match tokio::time::timeout(CHECK_EVERY, self.kv().get(VERSION_KEY)).await {
+        let revision = match tokio::time::timeout(READ_WITHIN, self.kv().get(VERSION_KEY)).await {
             Ok(Ok(read)) => read.revision,
             _ => self.copy().modified(VERSION_KEY),
         };
@@ -176,7 +155,7 @@ impl Catalogue {
 
     /// Stores an empty copy of the catalogue if another node has one. An empty voter cannot read `main`
     /// without a majority, and the file records that `main` existed, even if the other node loses its disk.
-    async fn remember_main(&self) {
+    pub(super) async fn remember_main(&self) {
         if Box::pin(self.survey_of(None, vec![MAIN.to_owned()])).await.has_copy {
             let _turn = self.0.refreshing.lock().await;
             if !self.copy().exists {
@@ -210,79 +189,6 @@ impl Catalogue {
         };
         let if_modified = Some(entry.map_or(0, |entry| entry.modified));
         self.write(vec![Write { key, value: Some(record.encode()), if_modified }]).await
-    }
-
-    /// Stops this node's groups for good, because `earlier` belongs to an earlier founding of `main`.
-    pub(super) async fn set_aside(&self, earlier: &str) {
-        tracing::error!(%earlier, "{SET_ASIDE}");
-        self.0.is_set_aside.store(true, Ordering::Relaxed);
-        self.0.raft.stop().await;
-        DataDir::store_if_open(&self.0.data, SET_ASIDE_FILE, format!("{earlier}\n")).await;
-    }
-
-    /// Waits for a voter of an earlier founding of `main` that works, and whose history this node refuses.
-    ///
-    /// The earlier founding has replaced its first members, or those could not have founded another.
-    /// If both foundings have changed their members, the founding with the later change stops.
-    /// A restored cluster never stops, and neither does one that meets a single recovered node.
-    pub(super) async fn watch_foundings(&self, main: &Group<Coordination>) -> NodeName {
-        let (transport, mut was_founder) = (self.0.rpc.transport(), false);
-        loop {
-            sleep(CHECK_EVERY).await;
-            let replica = self.0.raft.stored_replicas(&[MAIN.to_owned()]).remove(MAIN);
-            let Some((replica, status)) = replica.zip(main.status()) else {
-                transport.set_established(None);
-                continue;
-            };
-            if replica.last.is_none() && !self.copy().exists {
-                self.remember_main().await;
-            }
-            let has_first_members = replica.recoveries == 0 && replica.members_index == Some(0);
-            // A follower keeps the name of its last leader after a restart.
-            let alive = self
-                .0
-                .rpc
-                .cluster()
-                .view()
-                .alive()
-                .filter(|it| status.voters.contains(it.name()))
-                .count();
-            let works = alive * 2 > status.voters.len()
-                && status.leader.is_some()
-                && matches!(status.role, Role::Leader | Role::Follower);
-            let has_changed = replica.members_index > Some(0);
-            was_founder |= has_first_members && replica.votes;
-            if (has_changed || status.is_joint)
-                && !has_first_members
-                && std::mem::take(&mut was_founder)
-            {
-                self.0
-                    .established_at
-                    .store(self.0.rpc.clock().wall().as_millis(), Ordering::Relaxed);
-            }
-            let established_at = self.copy().time(ESTABLISHED_KEY);
-            transport.set_established(
-                (replica.votes && works && status.voters.len() > 1 && has_changed)
-                    .then_some(established_at),
-            );
-            let age = Duration::from_millis(
-                self.0.rpc.clock().wall().as_millis().abs_diff(established_at),
-            );
-            let is_young = age < STOPS_WITHIN && replica.recoveries == 0;
-            let is_earlier = |theirs: u64| {
-                has_first_members || (is_young && (1..established_at).contains(&theirs))
-            };
-            let is_restored =
-                transport.history().borrow().as_ref().is_some_and(|it| it.is_restored());
-            let mut foreign = transport.foreign_nodes().into_iter();
-            let earlier = foreign.find(|it| {
-                it.history.established().is_some_and(is_earlier)
-                    && !status.voters.contains(&it.node.name)
-            });
-            if let Some(earlier) = earlier.filter(|_| !is_restored) {
-                return earlier.node.name;
-            }
-        }
     }
 
     pub(super) fn founding_alarm(&self) -> Option<Alarm> {

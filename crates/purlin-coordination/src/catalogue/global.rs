@@ -5,12 +5,13 @@ use std::{
     time::Duration,
 };
 
-use purlin_consensus::ManageError;
+use purlin_cluster::MembersRpc;
+use purlin_consensus::{ManageError, Raft};
 use purlin_core::NodeName;
 use purlin_host::{BoxFuture, GroupMembers};
-use purlin_net::rpc::Method;
+use purlin_net::rpc::{Method, ServeError};
 
-use super::{Catalogue, Survey, plan::Names};
+use super::{Catalogue, Digests, Survey, plan::Names};
 
 /// The name of the group.
 pub const GLOBAL: &str = "global";
@@ -47,6 +48,18 @@ impl Catalogue {
     /// Registers this node's gateway. Only the first call counts.
     pub fn set_global(&self, gateway: Weak<dyn GlobalGroup>) {
         self.0.global.get_or_init(|| gateway);
+    }
+
+    /// Serves the digests of the federation's Raft service, with this node's `raft.scrub_every`.
+    ///
+    /// # Errors
+    /// `rpc` already serves them.
+    pub fn global_digests(
+        &self,
+        raft: &Raft,
+        rpc: &MembersRpc,
+    ) -> Result<Arc<Digests>, ServeError> {
+        Digests::serve(raft, rpc, self.0.digests.period)
     }
 
     /// Whether this node has started without a copy of the catalogue, as with a new disk.

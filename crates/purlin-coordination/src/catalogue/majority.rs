@@ -60,7 +60,8 @@ impl Survey {
                 }
                 (None, Some(record)) if !replicas.is_empty() && !group.starts_with(BUILT_IN) => {
                     let counts = |(node, log): (&NodeName, &u64)| {
-                        let has_log = self.log(node, group) == Some(Some(*log));
+                        let has_log =
+                            replicas.get(node).is_some_and(|it| it.log == *log && !it.is_damaged);
                         (node.clone(), has_log || votes(node))
                     };
                     vec![record.voters.iter().map(counts).collect()]

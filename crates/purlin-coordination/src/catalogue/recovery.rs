@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use super::{
     Catalogue, MAIN, Survey, Wanted,
     majority::newest,
-    survey::{Failures, Recoveries},
+    survey::{Failures, RecoveryParts},
 };
 
 /// What a recovery does with one group.
@@ -60,8 +60,8 @@ impl Remedy {
 }
 
 /// Lists the groups that each node recovers.
-fn recoveries(steps: &[&Step]) -> BTreeMap<NodeName, Recoveries> {
-    let mut all = BTreeMap::<_, Recoveries>::new();
+fn recoveries(steps: &[&Step]) -> BTreeMap<NodeName, RecoveryParts> {
+    let mut all = BTreeMap::<_, RecoveryParts>::new();
     for step in steps {
         if let Some(node) = step.remedy.new_voter() {
             let mut damaged = step.damaged.clone();
@@ -210,7 +210,7 @@ impl Catalogue {
                 failures.extend(groups.into_iter().map(|group| (group, (text.clone(), true))));
             }
         }
-        let mut discards = BTreeMap::<_, Recoveries>::new();
+        let mut discards = BTreeMap::<_, RecoveryParts>::new();
         for step in steps.iter().filter(|it| !failures.contains_key(&it.group)) {
             if let Remedy::Copy(node, _) | Remedy::Empty(node) | Remedy::Working(node) =
                 &step.remedy
@@ -225,7 +225,7 @@ impl Catalogue {
         failures
     }
 
-    async fn recover_on_each(&self, work: BTreeMap<NodeName, Recoveries>) -> Failures {
+    async fn recover_on_each(&self, work: BTreeMap<NodeName, RecoveryParts>) -> Failures {
         let mut calls = JoinSet::new();
         for (node, groups) in work {
             let catalogue = self.clone();

@@ -12,7 +12,7 @@ use purlin_core::{NodeName, Outcome};
 use purlin_net::rpc::{CallError, Method, Rejection, ServeError};
 use tokio::time::timeout;
 
-use super::{Catalogue, MAIN, digests, global, record::Record};
+use super::{Catalogue, MAIN, global, record::Record};
 
 /// The transport has fixed grants for all names under `raft.` and `purlin.`.
 pub(crate) const SURVEY_METHOD: &str = "purlin-catalogue.survey";
@@ -22,13 +22,13 @@ pub(crate) const RECOVER_METHOD: &str = "purlin-catalogue.recover";
 const SURVEY: Method<Vec<String>, Report> = Method::new(SURVEY_METHOD);
 /// See `Raft::recover_all`. The request also has the time of the recovery, and without groups it only
 /// announces that. The reply has the error of each group that was not recovered.
-const RECOVER: Method<(u64, Recoveries), Failures> = Method::new(RECOVER_METHOD);
+const RECOVER: Method<(u64, RecoveryParts), Failures> = Method::new(RECOVER_METHOD);
 const SURVEY_WITHIN: Duration = Duration::from_secs(2);
 const READ_WITHIN: Duration = Duration::from_secs(1);
 const RECOVER_WITHIN: Duration = Duration::from_secs(300);
 
 type Report = (bool, BTreeMap<String, Replica>, BTreeMap<String, String>);
-pub(super) type Recoveries = Vec<(String, RecoveryPart)>;
+pub(super) type RecoveryParts = Vec<(String, RecoveryPart)>;
 /// Each with its text, and whether the outcome is unknown.
 pub(super) type Failures = BTreeMap<String, (String, bool)>;
 
@@ -92,11 +92,7 @@ impl Catalogue {
         let weak = Arc::downgrade(&self.0);
         let upgrade =
             move || weak.upgrade().map(Self).ok_or_else(|| Rejection::new("the node stopped"));
-        let (surveyed, compared) = (upgrade.clone(), upgrade.clone());
-        self.0.rpc.serve(digests::DIGEST, move |_, group| {
-            let reply = |it: Self| (digests::RELEASE.to_owned(), it.0.raft.last_digest(&group));
-            std::future::ready(compared().map(reply))
-        })?;
+        let surveyed = upgrade.clone();
         let asked = upgrade.clone();
         self.0.rpc.serve(global::TOLERANCE, move |_, ()| {
             let catalogue = asked();
@@ -216,7 +212,7 @@ impl Catalogue {
         self.expect_recovery(at).await;
         let others = view.members.iter().filter(|it| it.is_reachable() && it.id != view.me);
         let others = others.map(|it| it.name().clone()).collect();
-        drop(rpc.call_each(others, RECOVER, &(at, Recoveries::new()), SURVEY_WITHIN).await);
+        drop(rpc.call_each(others, RECOVER, &(at, RecoveryParts::new()), SURVEY_WITHIN).await);
     }
 
     #[purlin_macros::compiled_once]
@@ -227,7 +223,7 @@ impl Catalogue {
         }
     }
 
-    async fn recover_here(&self, at: u64, groups: &Recoveries) -> Failures {
+    async fn recover_here(&self, at: u64, groups: &RecoveryParts) -> Failures {
         self.expect_recovery(at).await;
         if groups.is_empty() {
             return Failures::new();
@@ -243,7 +239,7 @@ impl Catalogue {
     }
 
     #[purlin_macros::compiled_once]
-    pub(super) async fn recover_on(&self, node: &NodeName, groups: Recoveries) -> Failures {
+    pub(super) async fn recover_on(&self, node: &NodeName, groups: RecoveryParts) -> Failures {
         let request = (self.last_recovery(), groups);
         let (at, groups) = &request;
         if *node == self.0.me {

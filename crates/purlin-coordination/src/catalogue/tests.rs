@@ -199,6 +199,12 @@ fn a_stop_must_leave_a_majority_of_the_logs_of_an_unopened_group() {
 }
 
 #[test]
+fn an_unopened_log_that_was_repaired_does_not_count_for_a_stop() {
+    let repaired = (1, Replica { is_damaged: true, ..unopened(1).1 });
+    assert!(needs(&survey(vec![repaired, unopened(2), unopened(3)]), 2, &[]).is_some());
+}
+
+#[test]
 fn a_recovery_waits_for_the_unopened_copy_of_a_learner() {
     let mut survey = survey(vec![unopened(4)]);
     survey.records.insert("g".to_owned(), Record::decode("1 0 0 0 n1=1 n2=2 n3=3 n4").unwrap());

@@ -17,7 +17,7 @@ use purlin::{
 };
 use purlin_sim::{World, ms, secs};
 
-use crate::{catalogue::catalogue, events::assert_detected};
+use crate::{catalogue::catalogue, damaged_copies::change_log, events::assert_detected};
 
 const VOTERS: &str = "a--a1,b--b1,c--c1";
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
@@ -363,6 +363,26 @@ fn a_gateway_with_an_empty_disk_is_ready_only_when_it_has_its_global_vote_again(
     assert!(unready.as_ref().is_some_and(|it| it.contains("global group")), "{unready:?}");
     world.heal().run_for(secs(60)).unwrap();
     assert_eq!(world.on("a1", reason).unwrap(), None);
+}
+
+#[test]
+fn a_voter_whose_global_state_differs_raises_an_alarm() {
+    /// The polynomial of CRC-32C. The checksum of a record misses this change.
+    const UNDETECTED: [u8; 5] = [0xf1, 0x76, 0xec, 0x05, 0x01];
+    let mut world = World::new(1);
+    let setup = |node| configure(node).set("raft.scrub_every", "5s");
+    world.start_cells(&[("a", &["a1"]), ("b", &["b1"]), ("c", &["c1"])], setup).unwrap();
+    on(&mut world, "a1", async |node| node.cells().global().put("k", "needle").await);
+    change_log(world.run_for(secs(2)).unwrap().crash("c1"), "c1", "/data/global/log", &UNDETECTED);
+    wait(world.restart("c1").unwrap(), secs(20));
+    let mut has_diverged = [false; 3];
+    for _ in 0..4 {
+        wait(&mut world, secs(1));
+        for (host, seen) in HOSTS.into_iter().zip(&mut has_diverged) {
+            *seen |= alarms(&mut world, host).contains("state of group global differs");
+        }
+    }
+    assert_eq!(has_diverged, [false, false, true]);
 }
 
 /// Writes a global key, and then replaces the disks of all global voters.

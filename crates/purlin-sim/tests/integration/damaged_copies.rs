@@ -9,7 +9,7 @@ use purlin::{
 };
 use purlin_sim::{World, ms, secs};
 
-use crate::catalogue::{catalogue, cluster};
+use crate::catalogue::{catalogue, cluster, with_spares};
 
 /// A log is purged in steps of at least 256 entries.
 const WRITES: usize = 300;
@@ -125,6 +125,152 @@ fn a_sharded_store_outlives_a_recovery_that_starts_main_empty() {
     assert!(first_revision.try_recv().unwrap() > 1 << 50);
     let get = async |node: Node| node.shards().open("s").await.unwrap().get("k").await.unwrap();
     assert!(world.on("a", get).unwrap().entry.is_some());
+}
+
+/// Changes the first text "needle" in the segments of `dir`, by an exclusive or with `mask`.
+pub(crate) fn change_log(world: &World, host: &str, dir: &str, mask: &[u8]) {
+    let (disk, dir) = (world.disk(host).mount(), Path::new(dir));
+    let find = |name: &String| {
+        let bytes = purlin_store::disk::read(&*disk, &dir.join(name)).unwrap()?;
+        Some((dir.join(name), bytes.windows(6).position(|it| it == b"needle")?))
+    };
+    let (path, at) = disk.list(dir).unwrap().iter().find_map(find).unwrap();
+    let changed = Vec::from_iter(b"needle".iter().zip(mask).map(|(byte, mask)| byte ^ mask));
+    disk.open(&path, false).unwrap().write_all_at(&changed, at as u64).unwrap();
+}
+
+/// Writes the key "needle", and then so many kilobytes.
+fn write_keys(world: &mut World, kilobytes: usize) {
+    let write = async move |node: Node| {
+        node.kv().unwrap().put("needle", "").await.unwrap();
+        for _ in 0..kilobytes {
+            node.kv().unwrap().put("k", "x".repeat(1_000)).await.unwrap();
+        }
+    };
+    world.on("a", write).unwrap();
+    world.run_for(secs(2)).unwrap();
+}
+
+async fn has_needle(node: Node) -> Option<bool> {
+    node.kv().unwrap().get("needle").await.ok().map(|it| it.entry.is_some())
+}
+
+fn with_small_segments() -> World {
+    cluster(|node| node.set("raft.segment_bytes", "64KiB"))
+}
+
+#[test]
+fn a_voter_with_a_damaged_log_gets_a_new_one_and_votes_again() {
+    // A start reads only the last segment, so an earlier one fails when the group replays it.
+    for kilobytes in [3, 200] {
+        let mut world = with_small_segments();
+        write_keys(&mut world, kilobytes);
+        change_log(world.crash("b"), "b", "/data/raft/log", &[1]);
+        world.restart("b").unwrap().run_for(secs(15)).unwrap().crash("a").run_for(secs(5)).unwrap();
+        assert_eq!(world.on("b", has_needle).unwrap(), Some(true), "{kilobytes}");
+    }
+}
+
+#[test]
+fn a_damaged_log_is_kept_and_elects_no_leader_that_lacks_its_entries() {
+    let mut world = with_small_segments();
+    write_keys(world.crash("c").run_for(secs(5)).unwrap(), 3);
+    change_log(world.crash("a").crash("b"), "b", "/data/raft/log", &[1]);
+    let segment = |world: &World, dir: &str| {
+        let path = format!("/data/raft/{dir}/{:020}.seg", 1);
+        purlin_store::disk::read(&*world.disk("b").mount(), Path::new(&path)).unwrap().unwrap()
+    };
+    let damaged = segment(&world, "log");
+    world.restart("b").unwrap().restart("c").unwrap().run_for(secs(15)).unwrap();
+    assert_eq!(world.on("c", has_needle).unwrap(), None);
+    assert!(segment(&world, "log.damaged") == damaged);
+    let alarms = async |node: Node| format!("{:?}", node.host().alarms().await);
+    assert!(world.on("b", alarms).unwrap().contains("log.damaged"));
+    world.restart("a").unwrap().run_for(secs(15)).unwrap();
+    assert_eq!(world.on("b", has_needle).unwrap(), Some(true));
+}
+
+/// Writes row 9 with the text "needle" into a new table, and then 200 kB.
+async fn write_rows(node: Node) {
+    let table = node.tables().create(&Definition::new("t", ["id"])).await.unwrap();
+    for id in 9..30 {
+        let text = if id == 9 { "needle".to_owned() } else { "x".repeat(10_000) };
+        table
+            .put(&Json::parse(format!(r#"{{"id":{id},"text":"{text}"}}"#)).unwrap())
+            .await
+            .unwrap();
+    }
+}
+
+#[test]
+fn a_log_that_is_rolled_back_behind_its_snapshots_votes_again() {
+    let mut world =
+        cluster(|node| node.set("raft.snapshot_every", "10").set("raft.segment_bytes", "1MiB"));
+    write_keys(&mut world, 50);
+    world.on("a", write_rows).unwrap();
+    change_log(world.run_for(secs(35)).unwrap().crash("b"), "b", "/data/raft/log", &[1]);
+    world.restart("b").unwrap().run_for(secs(20)).unwrap().crash("a").run_for(secs(5)).unwrap();
+    assert_eq!(world.on("b", has_needle).unwrap(), Some(true));
+    assert!(world.on("b", reads_row_9).unwrap());
+}
+
+#[test]
+fn a_running_group_that_stops_on_a_damaged_entry_gets_a_new_log() {
+    let mut world = with_small_segments();
+    world.on("a", write_rows).unwrap();
+    // A machine on disk replays its log only after it has started.
+    change_log(world.run_for(secs(2)).unwrap().crash("b"), "b", "/data/raft/log", &[1]);
+    world.restart("b").unwrap().run_for(secs(20)).unwrap().crash("a").run_for(secs(5)).unwrap();
+    assert!(world.on("b", reads_row_9).unwrap());
+}
+
+#[test]
+fn a_node_whose_group_has_stopped_reads_from_another_member() {
+    for (stopped, other) in [("a", "b"), ("b", "c"), ("c", "a")] {
+        let mut world = cluster(|node| node);
+        let create =
+            async |node: Node| node.tables().create(&Definition::new("t", ["id"])).await.unwrap();
+        let table = world.on(other, create).unwrap();
+        world.run_for(secs(5)).unwrap().disk(stopped).fail_syncs(u32::MAX);
+        let put = async move |_| {
+            for id in 7..10 {
+                table.put(&Json::parse(format!(r#"{{"id":{id}}}"#)).unwrap()).await.unwrap();
+            }
+        };
+        world.on(other, put).unwrap();
+        assert!(world.run_for(secs(5)).unwrap().on(stopped, reads_row_9).unwrap(), "{stopped}");
+    }
+}
+
+#[test]
+fn a_watch_continues_on_a_node_whose_group_has_stopped() {
+    for (stopped, other) in [("a", "b"), ("b", "c"), ("c", "a")] {
+        let (mut world, (report, mut last)) =
+            (cluster(|node| node), tokio::sync::oneshot::channel());
+        world.spawn(stopped, async move |node| {
+            let mut watch = node.kv().unwrap().watch("", None).await.unwrap();
+            while watch.next().await.unwrap().key != "k" {}
+            report.send(()).unwrap();
+        });
+        world.run_for(secs(1)).unwrap().disk(stopped).fail_syncs(u32::MAX);
+        for key in ["first", "needle", "k"] {
+            world
+                .on(other, async move |node| node.kv().unwrap().put(key, "").await.unwrap())
+                .unwrap();
+        }
+        assert_eq!(world.run_for(secs(5)).unwrap().on(stopped, has_needle).unwrap(), Some(true));
+        assert_eq!(last.try_recv(), Ok(()), "{stopped}");
+    }
+}
+
+#[test]
+fn a_node_without_a_vote_leaves_a_leader_whose_group_has_stopped() {
+    let mut world = with_spares(&["d"]);
+    let put = async |node: Node| node.kv().unwrap().put("k", "").await.map(drop);
+    world.on("d", put).unwrap().unwrap();
+    let status = world.at("a", |node| node.raft().unwrap().status_of("main")).flatten().unwrap();
+    world.disk(status.leader.unwrap().as_str()).fail_syncs(u32::MAX);
+    (0..3).for_each(|_| world.on("d", put).unwrap().unwrap());
 }
 
 #[test]
