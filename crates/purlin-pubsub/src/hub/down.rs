@@ -18,7 +18,7 @@ use crate::{
 /// those that the view lists.
 const KEPT_FOR: Duration = Duration::from_secs(600);
 const DOWN_PEERS_MAX: usize = 1_024;
-/// The most wide topics for which a peer that returns to a full mesh gets a gap.
+/// The most wide topics that are recorded. A peer that has missed more gets a gap in every subscription.
 const WIDE_TOPICS_MAX: usize = 4_096;
 /// How long a peer may have missed messages before it counted as down.
 const DETECTED_WITHIN: Duration = Duration::from_secs(30);
@@ -35,15 +35,16 @@ impl Hub {
     }
 
     /// Gives a peer that returns to a full mesh a gap for each recent wide topic that it wants. No tree will
-    /// repair those messages. Their number is unknown, so each gap is 1.
+    /// repair those messages. Their number is unknown, so each gap is 1. Returns whether the peer may also have
+    /// missed a topic that is no longer recorded.
     pub(super) fn note_missed_wide(
         &self,
         peer: &PeerEntry,
         relayed: Option<&PeerInterest>,
         down_since: Instant,
-    ) {
+    ) -> bool {
         if self.relay.is_on() || !peer.link.has_relayed() {
-            return;
+            return false;
         }
         for (topic, at) in &*self.relay.wide_at.lock() {
             if *at + DETECTED_WITHIN >= down_since
@@ -52,6 +53,7 @@ impl Hub {
                 peer.link.skipped(topic);
             }
         }
+        self.relay.dropped_wide_at.lock().is_some_and(|at| at + DETECTED_WITHIN >= down_since)
     }
 
     /// Records a wide message of `topic`. At the bound, the older half of the topics is forgotten.
@@ -62,6 +64,7 @@ impl Hub {
             let mut all = Vec::from_iter(std::mem::take(&mut *wide));
             all.sort_by_key(|(_, at)| *at);
             wide.extend(all.split_off(WIDE_TOPICS_MAX / 2));
+            *self.relay.dropped_wide_at.lock() = all.last().map(|(_, at)| *at);
         }
     }
 

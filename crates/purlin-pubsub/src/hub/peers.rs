@@ -183,7 +183,9 @@ impl Hub {
             let port = self.member_port(node).unwrap_or_else(port);
             match tables.down.remove(node) {
                 Some((since, peer)) => {
-                    self.note_missed_wide(&peer, tables.relayed.get(node), since);
+                    if self.note_missed_wide(&peer, tables.relayed.get(node), since) {
+                        self.note_all_unsent(tables.unsent.entry(node.clone()).or_default());
+                    }
                     self.resume_peer(peer, port)
                 }
                 None => self.new_peer(node, port),

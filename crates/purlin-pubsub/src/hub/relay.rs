@@ -69,6 +69,8 @@ pub(crate) struct Relay {
     pub(super) late: AtomicU64,
     /// When this node last published each wide topic.
     pub(super) wide_at: Mutex<BTreeMap<Topic, Instant>>,
+    /// The last message among the topics that `wide_at` has dropped.
+    pub(super) dropped_wide_at: Mutex<Option<Instant>>,
     substitutes: Mutex<Substitutes>,
     /// Notified when a tree needs its timer earlier.
     pub(crate) wake: Arc<Notify>,
@@ -97,6 +99,7 @@ impl Relay {
             merges: RwLock::default(),
             late: AtomicU64::new(0),
             wide_at: Mutex::default(),
+            dropped_wide_at: Mutex::default(),
             substitutes: Mutex::default(),
             wake: Arc::default(),
         }

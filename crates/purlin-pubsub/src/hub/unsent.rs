@@ -30,6 +30,8 @@ const REPAIRED_WITHIN: Duration = Duration::from_secs(10);
 const COMPARISONS_MAX: usize = 4_096;
 /// The most entries in one frame.
 const ENTRIES_MAX: usize = 100;
+/// In a report, this stands for every subscription. It is no valid pattern.
+const EVERY_SUBSCRIPTION: &str = "";
 const CARRIER: InterestFrame = InterestFrame::Ack { version: 0 };
 
 /// The wall time in milliseconds of the last message for each topic or pattern.
@@ -61,6 +63,11 @@ impl Hub {
                     .insert(Arc::clone(pattern.text()), last);
             }
         }
+    }
+
+    /// Notes that any subscription of a node may have missed a message.
+    pub(super) fn note_all_unsent(&self, unsent: &mut Unsent) {
+        unsent.insert(EVERY_SUBSCRIPTION.into(), self.clock.wall().as_millis());
     }
 
     /// As [`Hub::note_unsent`]. A report needs a connection, so it is omitted for a timely announcement.
@@ -126,7 +133,6 @@ impl Hub {
         let report = postcard::from_bytes::<(InterestFrame, Vec<(&str, u64)>)>(frame);
         let now = self.clock.now();
         for (text, age_ms) in report.into_iter().flat_map(|(_, ages)| ages) {
-            let Ok(pattern) = Pattern::parse(text) else { continue };
             let age = Duration::from_millis(age_ms).max(LATE_AFTER);
             let notify = |inbox: &Arc<Inbox>| {
                 if now.saturating_since(inbox.subscribed_at) >= age {
@@ -134,9 +140,14 @@ impl Hub {
                     self.totals.lost.fetch_add(1, Ordering::Relaxed);
                 }
             };
-            if let Some(slot) = self.registry.get(text) {
+            if text == EVERY_SUBSCRIPTION {
+                self.registry.sorted().iter().for_each(|slot| slot.subscribers.for_each(notify));
+                self.tables.read().patterns.for_each(|subscribers| subscribers.for_each(notify));
+            } else if let Some(slot) = self.registry.get(text) {
                 slot.subscribers.for_each(notify);
-            } else if let Some(subscribers) = self.tables.read().patterns.get(&pattern) {
+            } else if let Ok(pattern) = Pattern::parse(text)
+                && let Some(subscribers) = self.tables.read().patterns.get(&pattern)
+            {
                 subscribers.for_each(notify);
             }
         }

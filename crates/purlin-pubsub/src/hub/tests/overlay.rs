@@ -711,13 +711,27 @@ fn members_without_topics_are_skipped_on_the_ring() {
 
 #[test]
 fn a_member_that_returns_to_a_full_mesh_gets_a_gap_for_wide_messages() {
+    assert_gap_in_full_mesh(0);
+}
+
+#[test]
+fn a_member_gets_a_gap_for_a_wide_topic_that_its_publisher_has_forgotten() {
+    assert_gap_in_full_mesh(4_100);
+}
+
+fn assert_gap_in_full_mesh(later_topics: usize) {
     let mut world = World::new(0, 6, true);
+    let _later = world.subscribe(1..6, "later/*");
     let mut feeds = world.subscribe(1..6, "feed");
     world.run(1_000);
     world.paused.insert(1);
     world.down.insert(1);
     world.run(2_000);
     world.pubsub(0).publish("feed", "missed").unwrap();
+    world.run(1_000);
+    for number in 0..later_topics {
+        world.pubsub(0).publish(format!("later/{number}").as_str(), "").unwrap();
+    }
     world.run(1_000);
     world.is_on.fill(false);
     world.run(60_000);
