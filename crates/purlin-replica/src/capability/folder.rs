@@ -1,4 +1,4 @@
-//! Keeps the only copy of a set from starting empty after its folder was removed.
+//! Keeps a set from starting empty after its folder was removed. The other members may have lost theirs too.
 //!
 //! The empty file `created` is in the folder, and `NAME.created` beside it. Format 1.
 
@@ -7,19 +7,17 @@ use std::{io, path::Path};
 use purlin_host::DataDir;
 
 const CREATED: &str = "created";
-/// Lists the other members, which have a copy of each set.
-const MEMBERS_FILE: &str = "members";
 
-/// Fails if `dir` has lost all its files, and this node was alone when it stopped.
+/// Fails if `dir` has lost all its files.
 pub(super) fn check(data: &DataDir, dir: &Path) -> Result<(), String> {
     let (disk, marker) = (data.disk(), dir.with_extension(CREATED));
     let exists = |path: &Path| disk.open(path, false).is_ok();
     let has_files = disk.list(dir).is_ok_and(|names| names.iter().any(|it| it != "lost+found"));
     match (exists(&marker), has_files) {
         (true, true) => return Ok(()),
-        (true, false) if data.read(MEMBERS_FILE).ok().flatten().is_none_or(|it| it.is_empty()) => {
+        (true, false) => {
             return Err(format!(
-                "{} is missing or empty: put it back, or delete {} to continue without its data",
+                "{} is missing or empty: put it back, or delete {} to continue with only the data of other members",
                 dir.display(),
                 marker.display()
             ));
@@ -48,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_removed_folder_is_refused_unless_it_is_abandoned_or_other_members_have_it() {
+    fn a_removed_folder_is_refused_unless_it_is_abandoned() {
         let root = tempfile::tempdir().unwrap();
         let (data, dir) =
             (DataDir::open(RealDisk::shared(), root.path()).unwrap(), root.path().join("crdt"));
@@ -60,9 +58,7 @@ mod tests {
         remove();
         fs::remove_file(root.path().join("crdt.created")).unwrap();
         remove();
-        fs::write(root.path().join(MEMBERS_FILE), "").unwrap();
+        fs::write(root.path().join("members"), "n2 127.0.0.1:7400\n").unwrap();
         check(&data, &dir).unwrap_err();
-        fs::write(root.path().join(MEMBERS_FILE), "n2 127.0.0.1:7400\n").unwrap();
-        check(&data, &dir).unwrap();
     }
 }
