@@ -128,6 +128,8 @@ struct Inner {
     recoveries: Recoveries,
     /// The groups that have no engine here, because their snapshot is damaged and cannot be replaced yet.
     unusable: Mutex<BTreeSet<u64>>,
+    /// The first unreadable entry of each log that had one when its group was last opened.
+    damaged_logs: Mutex<BTreeMap<u64, u64>>,
 }
 
 #[derive(Clone)]
@@ -251,6 +253,7 @@ impl Raft {
             opening: tokio::sync::Mutex::default(),
             registrar: OnceLock::new(),
             unusable: Mutex::default(),
+            damaged_logs: Mutex::default(),
         });
         let rpc = inner.rpc.rpc();
         for (kind, method) in wire::Kind::ALL {

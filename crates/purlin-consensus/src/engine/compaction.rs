@@ -7,11 +7,17 @@
 //! When the byte limit triggers a snapshot, the log keeps the entries since the previous snapshot.
 //! A member whose newest snapshot is damaged recovers from those.
 
-use std::sync::atomic::Ordering;
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering},
+};
 
-use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::{
+    RaftSnapshotBuilder as _, async_runtime::watch::WatchReceiver as _,
+    storage::RaftStateMachine as _,
+};
 
-use super::Engine;
+use super::{Engine, codec::encode_log_id, log::durable, machine::Machine};
 
 /// Minimum number of entries per purge, because each purge costs a flush. Does not apply once the
 /// byte limit is reached.
@@ -34,6 +40,32 @@ fn purge_target(
 }
 
 impl Engine {
+    /// Saves the state of a member that a failure has stopped, and purges the entries that it has applied.
+    /// Returns whether these include the entry `damaged`. If not, it purges nothing.
+    #[purlin_macros::compiled_once]
+    pub(crate) async fn purge_applied(&self, damaged: u64) -> io::Result<bool> {
+        let inner = &self.0;
+        let log = inner.log.lock().clone();
+        let Some(log) =
+            log.filter(|_| self.rows_fault().is_none() && inner.applied.index() >= damaged)
+        else {
+            return Ok(false);
+        };
+        if let Some(store) = self.rows() {
+            self.checkpoint(store).await?;
+        }
+        let mut machine = Machine::new(Arc::clone(&inner.applied), inner.snapshots.clone());
+        let mut builder = machine.get_snapshot_builder().await;
+        // A snapshot would hide the end of the group.
+        if inner.applied.read().has_ended {
+            return Ok(false);
+        }
+        let saved = builder.build_snapshot().await?.meta.last_log_id;
+        let Some(saved) = saved.filter(|id| id.index >= damaged) else { return Ok(false) };
+        durable(|done| log.purge_through(saved.index, encode_log_id(Some(&saved)), done)).await?;
+        Ok(true)
+    }
+
     /// Purges unneeded entries, and triggers a snapshot if too many bytes were applied since the
     /// last one. Call it periodically while entries are being applied.
     pub(crate) async fn compact(&self) {

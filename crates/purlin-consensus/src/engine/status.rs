@@ -107,6 +107,8 @@ impl Engine {
             }
         }
         let stopped = metrics.running_state.as_ref().err().map(ToString::to_string);
+        // openraft names the type of the error.
+        let stopped = stopped.map(|text| text.replace("std::io::error::Error: ", ""));
         let role = match (&stopped, metrics.state) {
             (Some(_), _) | (None, ServerState::Shutdown) => Role::Stopped,
             (None, ServerState::Leader) => Role::Leader,

@@ -4,20 +4,27 @@
 //! |---|---|
 //! | only the end is missing | each group keeps its entries |
 //! | the log does not open, and the node has peers | copy the log aside, and roll each affected group back |
-//! | a group cannot read an entry, and a majority works without it | discard that group's log |
-//! | otherwise | keep the log, and report the error |
+//! | a running group cannot read an entry that it has applied | take a snapshot, and purge the entry; the log keeps its vote |
+//! | a group cannot read another entry, and a majority works without it | discard that group's log |
+//! | otherwise | keep the log; a recovery counts it as damaged |
 //!
-//! A repaired log has a new number. It votes again when a majority has admitted it, or when an operator
+//! A log that has lost entries has a new number. It votes again when a majority has admitted it, or when an operator
 //! recovers from it.
 
-use std::{io, path::Path, sync::Arc};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use purlin_store::{
     Disk, OpenError, SharedLog, disk,
+    segment::HeaderError,
     shared::{self, GroupId, GroupLog, ReadError, SharedOpenError},
 };
 
 use super::{Opening, Raft, RaftConfig, StartError};
+use crate::engine::Engine;
 
 /// The folder, beside the log, with its files from before a rollback.
 const COPY_DIR: &str = "log.damaged";
@@ -43,7 +50,11 @@ pub(super) fn open_log(
         Err(
             SharedOpenError::Hole { .. }
             | SharedOpenError::Log {
-                error: OpenError::Damaged { .. } | OpenError::Hole { .. }, ..
+                error:
+                    OpenError::Damaged { .. }
+                    | OpenError::Hole { .. }
+                    | OpenError::Header { error: HeaderError::Unfinished, .. },
+                ..
             },
         ) if has_peers => ("is damaged", false),
         opened => return Ok(opened?),
@@ -90,34 +101,69 @@ fn copy_files(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
     })
 }
 
-/// Reads all entries of `log`, and returns the first damage.
-fn find_damage(log: &GroupLog) -> Option<ReadError> {
+/// Reads all entries of `log`, and returns the segment and the index of the first damaged one.
+fn find_damage(log: &GroupLog) -> Option<(PathBuf, u64)> {
     let mut rest = log.bounds();
     loop {
         match log.read(rest.clone(), READ_BYTES_MAX) {
             Ok(entries) => rest.start = entries.last()?.0 + 1,
-            Err(error) => return matches!(error, ReadError::Damaged { .. }).then_some(error),
+            Err(ReadError::Damaged { path, index, .. }) => return Some((path, index)),
+            Err(_) => return None,
         }
     }
 }
 
 impl Raft {
+    async fn log_damage(&self, id: u64, log: &SharedLog) -> Option<(PathBuf, u64)> {
+        let entries = log.group(GroupId(id));
+        self.snapshots(id).offload(move || find_damage(&entries)).await.ok()?
+    }
+
+    /// Whether the group `id` is not running here, and its log has damage that could not be purged.
+    pub(super) fn has_damaged_log(
+        &self,
+        id: GroupId,
+        log: &SharedLog,
+        engine: Option<&Engine>,
+    ) -> bool {
+        let damaged = self.0.damaged_logs.lock().get(&id.0).copied();
+        damaged.is_some_and(|index| log.group(id).bounds().contains(&index))
+            && engine.is_none_or(Engine::has_stopped)
+    }
+
+    /// Purges a damaged entry that the failed `engine` has applied. A leader finds such damage when it fills a
+    /// new member, so the group may need its vote.
+    pub(super) async fn purge_damage(&self, group: &str, engine: &Engine, log: &SharedLog) {
+        let Some((path, index)) = self.log_damage(engine.group(), log).await else {
+            return;
+        };
+        let path = path.display();
+        match engine.purge_applied(index).await {
+            Ok(true) => {
+                tracing::error!(group, %path, "a snapshot replaces a damaged part of the log: check the device")
+            }
+            Ok(false) => {}
+            Err(error) => {
+                tracing::warn!(group, %path, %error, "cannot purge a damaged part of the log")
+            }
+        }
+    }
+
     /// Discards the log of a stopped group if it is damaged, and a majority works without it. Returns whether it did.
     pub(super) async fn discard_damaged_log(
         &self,
         opening: &Opening<'_>,
         log: &SharedLog,
     ) -> io::Result<bool> {
-        let entries = log.group(GroupId(opening.id));
-        let Some(damage) =
-            self.snapshots(opening.id).offload(move || find_damage(&entries)).await?
-        else {
+        let Some((path, index)) = self.log_damage(opening.id, log).await else {
+            self.0.damaged_logs.lock().remove(&opening.id);
             return Ok(false);
         };
+        self.0.damaged_logs.lock().insert(opening.id, index);
         if !self.has_majority_elsewhere(opening, log).await {
             return Ok(false);
         }
-        tracing::error!(group = opening.name, %damage, "the log is damaged: rejoining as a new member");
+        tracing::error!(group = opening.name, path = %path.display(), "the log is damaged: rejoining as a new member");
         self.discard_log(log, opening.id).await.map(|()| true)
     }
 

@@ -207,7 +207,8 @@ impl Raft {
         name: &str,
         recovered_on: &NodeName,
     ) -> Result<(), ManageError> {
-        let engine = self.engine(name)?;
+        // The balancer may have removed the replica since the recovery.
+        let Ok(engine) = self.engine(name) else { return Ok(()) };
         // The reply tells this log of the recovery.
         engine.identify(recovered_on, PROBE_TIMEOUT).await;
         match engine.is_excluded() {

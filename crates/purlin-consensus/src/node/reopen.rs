@@ -107,7 +107,12 @@ impl Raft {
         match group_state.engine() {
             // Another task has already reopened the group.
             Some(engine) if is_unchanged && !engine.has_ended() => return Ok(()),
-            Some(engine) => engine.stop().await,
+            Some(engine) => {
+                if before == ReopenMode::Ended {
+                    Box::pin(self.purge_damage(&group_state.name, &engine, &log)).await;
+                }
+                engine.stop().await;
+            }
             None if before == ReopenMode::Join || self.is_unusable(id) => {}
             None => return Err(GroupError::Stopped),
         }
@@ -140,6 +145,7 @@ impl Raft {
         // The receiver is dropped if the node is shutting down.
         log.remove(GroupId(id), |result| drop(done.send(result)));
         removed.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
+        self.0.damaged_logs.lock().remove(&id);
         self.snapshots(id).forget().await
     }
 }

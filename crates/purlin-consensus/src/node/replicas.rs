@@ -81,7 +81,7 @@ pub struct Replica {
     pub voters: Vec<Vec<(NodeName, u64, bool)>>,
     /// The members that do not vote.
     pub learners: BTreeSet<NodeName>,
-    /// Whether its file of rows is known to be damaged, or its unopened log was repaired.
+    /// Whether its log or its file of rows is known to be damaged, or its unopened log was repaired.
     pub is_damaged: bool,
     /// The first voters, if the log is blank and its node is one of them.
     pub founders: BTreeSet<NodeName>,
@@ -179,8 +179,15 @@ impl Raft {
                         self.0.groups.read().get(&id.0).and_then(|it| it.founders.clone());
                     Replica { founders: founders.unwrap_or_default(), ..replica_of(&engine) }
                 }
+                Ok(engine) if self.has_damaged_log(id, &log, Some(&engine)) => {
+                    Replica { is_damaged: true, ..replica_of(&engine) }
+                }
                 Ok(engine) => replica_of(&engine),
                 Err(_) if self.has_ended(id.0) => return None,
+                // A log that cannot open has no vote, so it has no number.
+                Err(_) if self.has_damaged_log(id, &log, None) => {
+                    Replica { is_damaged: true, ..Replica::default() }
+                }
                 Err(_) => {
                     let is_damaged = identity::is_repaired(&log.group(id));
                     Replica {

@@ -335,10 +335,12 @@ fn describe<'a>(step: &'a Step, survey: &Survey) -> (&'static str, Option<&'a No
                 "continues from entry {last} on {node}; later writes that only {gone} had are lost"
             );
             for other in &step.damaged {
-                let last = survey.replicas[other][&step.group].last.map_or(0, |(_, index)| index);
-                text += &format!(
-                    "; the damaged copy on {other} ends at entry {last}, and is discarded"
+                let last = survey.replicas[other][&step.group].last;
+                let last = last.map_or_else(
+                    || "an unknown entry".to_owned(),
+                    |(_, index)| format!("entry {index}"),
                 );
+                text += &format!("; the damaged copy on {other} ends at {last}, and is discarded");
             }
             if step.keeps_damage {
                 text += "; this copy is damaged, and no voter has an intact one";
@@ -378,6 +380,12 @@ fn describe<'a>(step: &'a Step, survey: &Survey) -> (&'static str, Option<&'a No
                 "works; the logs on {discarding} belong to an earlier history of it, and are discarded with the writes that only they have"
             ),
         ),
+        Remedy::Unopened(node) if survey.replicas[node][&step.group].log == 0 => {
+            let text = format!(
+                "only {node} has a copy, and its log is damaged: stop it, run `purlin raft log repair`, start it and repeat"
+            );
+            ("wait", Some(node), text)
+        }
         Remedy::Unopened(node) => (
             "wait",
             Some(node),

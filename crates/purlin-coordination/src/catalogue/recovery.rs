@@ -149,7 +149,10 @@ impl Survey {
                     || (newest.is_none() && record.learners.contains(node))
             })
         };
-        let unopened = replicas.iter().find(|(node, it)| !it.is_open && is_recorded(node, it));
+        // A repair can save a part of an unreadable log, so its group does not start empty.
+        let unopened = replicas.iter().find(|(node, it)| {
+            !it.is_open && (is_recorded(node, it) || (it.is_damaged && kept.is_none()))
+        });
         let remedy = match (kept, unopened) {
             (Some((node, it)), _)
                 if can_elect && it.leads && replicas.values().any(|it| it.is_excluded) =>
@@ -168,8 +171,9 @@ impl Survey {
         };
         let keeps_damage = kept.is_some_and(|(_, it)| it.is_damaged);
         let discards = |node: &NodeName, it: &Replica| match &remedy {
-            Remedy::Copy(kept, _) => node != kept && it.last.is_some(),
-            Remedy::Working(_) | Remedy::Empty(_) => it.is_excluded,
+            // A log without entries is excluded too, if it has a vote.
+            Remedy::Copy(kept, _) | Remedy::Empty(kept) => node != kept && it.is_open,
+            Remedy::Working(_) => it.is_excluded,
             Remedy::Abandon | Remedy::Impossible | Remedy::Unopened(_) => false,
         };
         let discarding = replicas

@@ -205,6 +205,16 @@ fn an_unopened_log_that_was_repaired_does_not_count_for_a_stop() {
 }
 
 #[test]
+fn an_unreadable_log_counts_as_lost_unless_it_is_the_only_copy() {
+    let unreadable = || (1, Replica { is_damaged: true, ..Replica::default() });
+    let remedy = |other| survey(vec![unreadable(), (2, other)]).recovery().remove(0).remedy;
+    assert_eq!(
+        [voter(2, 9), blank()].map(remedy),
+        [Remedy::Copy(node(2), 9), Remedy::Unopened(node(1))]
+    );
+}
+
+#[test]
 fn a_recovery_waits_for_the_unopened_copy_of_a_learner() {
     let mut survey = survey(vec![unopened(4)]);
     survey.records.insert("g".to_owned(), Record::decode("1 0 0 0 n1=1 n2=2 n3=3 n4").unwrap());

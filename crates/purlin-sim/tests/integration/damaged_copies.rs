@@ -215,13 +215,73 @@ fn a_log_that_is_rolled_back_behind_its_snapshots_votes_again() {
 }
 
 #[test]
-fn a_running_group_that_stops_on_a_damaged_entry_gets_a_new_log() {
+fn a_group_of_tables_that_cannot_replay_its_log_gets_a_new_one() {
     let mut world = with_small_segments();
     world.on("a", write_rows).unwrap();
-    // A machine on disk replays its log only after it has started.
     change_log(world.run_for(secs(2)).unwrap().crash("b"), "b", "/data/raft/log", &[1]);
     world.restart("b").unwrap().run_for(secs(20)).unwrap().crash("a").run_for(secs(5)).unwrap();
     assert!(world.on("b", reads_row_9).unwrap());
+}
+
+#[test]
+fn a_leader_that_finds_damage_while_it_fills_a_new_member_keeps_its_vote() {
+    for group in ["main", "purlin.tables.default"] {
+        let mut world = with_small_segments();
+        match group {
+            "main" => write_keys(&mut world, 200),
+            _ => world.on("a", write_rows).unwrap(),
+        }
+        // After a restart, no entry is cached. Both remaining copies are damaged, so either may lead.
+        for host in ["a", "b"] {
+            change_log(
+                world.crash(host).restart(host).unwrap().run_for(secs(4)).unwrap(),
+                host,
+                "/data/raft/log",
+                &[1],
+            );
+        }
+        world.lose_disk("c").restart("c").unwrap().run_for(secs(20)).unwrap();
+        world.crash("a").run_for(secs(5)).unwrap();
+        match group {
+            "main" => assert_eq!(world.on("c", has_needle).unwrap(), Some(true)),
+            _ => assert!(world.on("c", reads_row_9).unwrap()),
+        }
+    }
+}
+
+#[test]
+fn a_recovery_counts_a_log_that_cannot_be_replayed_as_damaged() {
+    let mut world = with_small_segments();
+    world.on("a", write_rows).unwrap();
+    change_log(world.run_for(secs(2)).unwrap().crash("b").crash("c"), "b", "/data/raft/log", &[1]);
+    recover(world.restart("b").unwrap(), "a");
+    assert!(["a", "b"].into_iter().all(|host| world.on(host, reads_row_9).unwrap()));
+}
+
+#[test]
+fn one_recovery_brings_back_voters_whose_logs_have_only_a_vote_left() {
+    let mut world = with_small_segments();
+    write_keys(&mut world, 3);
+    let first = PathBuf::from(format!("/data/raft/log/{:020}.seg", 1));
+    ["a", "b"].into_iter().for_each(|host| world.crash(host).disk(host).flip_bit(&first, 70, 0));
+    world.restart("a").unwrap().restart("b").unwrap().run_for(secs(10)).unwrap();
+    world.on("c", crate::catalogue::recover).unwrap();
+    world.run_for(secs(30)).unwrap().crash("c").run_for(secs(5)).unwrap();
+    assert_eq!(world.on("a", has_needle).unwrap(), Some(true));
+}
+
+#[test]
+fn a_voter_with_a_damaged_or_missing_header_votes_again() {
+    for is_empty in [false, true] {
+        let mut world = with_small_segments();
+        write_keys(&mut world, 200);
+        let (disk, dir) = (world.crash("b").disk("b").mount(), Path::new("/data/raft/log"));
+        let second = disk.list(dir).unwrap().into_iter().filter(|it| it.ends_with(".seg")).nth(1);
+        let file = disk.open(&dir.join(second.unwrap()), false).unwrap();
+        if is_empty { file.set_len(0) } else { file.write_all_at(b"!", 0) }.unwrap();
+        world.restart("b").unwrap().run_for(secs(15)).unwrap().crash("a").run_for(secs(5)).unwrap();
+        assert_eq!(world.on("b", has_needle).unwrap(), Some(true));
+    }
 }
 
 #[test]

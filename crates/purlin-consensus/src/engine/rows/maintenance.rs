@@ -89,7 +89,7 @@ impl Engine {
     }
 
     /// Writes a checkpoint. Returns `false` if it must be tried again later.
-    async fn checkpoint(&self, store: &RowStore) -> io::Result<bool> {
+    pub(in crate::engine) async fn checkpoint(&self, store: &RowStore) -> io::Result<bool> {
         let has_space = store.has_space_for(store.unsaved.lock().row_bytes);
         let lacked_space = store.lacks_space.swap(!has_space, Ordering::Relaxed);
         if !has_space {
