@@ -172,6 +172,26 @@ fn a_voter_with_a_damaged_log_gets_a_new_one_and_votes_again() {
 }
 
 #[test]
+fn a_second_repair_keeps_the_copy_that_replaced_a_damaged_one() {
+    let mut world = with_small_segments();
+    // The entries of this table keep the first segment on the disk.
+    let create =
+        async |node: Node| node.tables().create(&Definition::new("t", ["id"])).await.is_ok();
+    assert!(world.on("a", create).unwrap());
+    write_keys(&mut world, 100);
+    change_log(world.crash("b"), "b", "/data/raft/log", &[1]);
+    world.restart("b").unwrap().run_for(secs(15)).unwrap();
+    let put = async |node: Node| node.kv().unwrap().put("k", "x".repeat(70_000)).await.is_ok();
+    assert!(world.on("b", put).unwrap());
+    let disk = world.run_for(secs(2)).unwrap().crash("b").disk("b");
+    let dir = Path::new("/data/raft/log");
+    let last = disk.mount().list(dir).unwrap().into_iter().rfind(|it| it.ends_with(".seg"));
+    disk.flip_bit(&dir.join(last.unwrap()), 50, 0);
+    recover(world.crash("a").crash("c").restart("b").unwrap(), "b");
+    assert_eq!(world.on("b", has_needle).unwrap(), Some(true));
+}
+
+#[test]
 fn a_damaged_log_is_kept_and_elects_no_leader_that_lacks_its_entries() {
     let mut world = with_small_segments();
     write_keys(world.crash("c").run_for(secs(5)).unwrap(), 3);

@@ -107,6 +107,9 @@ pub(crate) struct Index {
     first: u64,
     mark: Option<Stored<Option<Bytes>>>,
     metadata: BTreeMap<u8, Stored<Bytes>>,
+    /// Whether entries after the last run were truncated. That run must not grow over their records: a reader
+    /// would return a replaced entry if the record of the new one is damaged.
+    is_truncated: bool,
 }
 
 impl Index {
@@ -239,7 +242,8 @@ impl Index {
 
     fn push(&mut self, run: &Run) {
         let last = self.runs.last_key_value().map(|(first, _)| *first);
-        self.add(last, run);
+        self.add(last.filter(|_| !self.is_truncated), run);
+        self.is_truncated &= run.first == run.next;
     }
 
     fn truncate(&mut self, from: u64) {
@@ -247,6 +251,7 @@ impl Index {
             && last.next > from
         {
             let run = self.remove(first).expect("the entry was found above");
+            self.is_truncated = true;
             if first < from {
                 self.insert(run.part(first..from));
             }

@@ -170,14 +170,7 @@ fn extract_entries(
         let Found::Record { payload, .. } = record::read(here) else { break };
         let Ok((of, op)) = Op::decode(bytes.slice_ref(payload)) else { break };
         let (first, entries) = match op {
-            Op::Entries { first, entries, .. } if of == group && !run.carried => {
-                // This append replaced all earlier entries from `first` on.
-                let from = first.saturating_sub(wanted.start);
-                found.iter_mut().skip(usize::try_from(from).unwrap_or(usize::MAX)).for_each(|it| {
-                    *it = None;
-                });
-                (first, entries)
-            }
+            Op::Entries { first, entries, .. } if of == group && !run.carried => (first, entries),
             Op::Carried { first, entries } if of == group && run.carried => (first, entries),
             Op::Entries { .. }
             | Op::Carried { .. }

@@ -1,29 +1,26 @@
 //! Offline verification and repair of a shared log.
 //!
-//! A log with a corrupt record does not open, because its contents could contradict what it
-//! acknowledged. An operator must decide how to proceed and needs to know what is lost. [`verify`]
-//! reads every record and changes nothing. [`repair`] replaces lost records with fillers and rolls
-//! every possibly affected group back to before the corruption. The result is an earlier state of
-//! the group, without newer entries that could depend on the lost records.
+//! A log with a corrupt record could contradict what it acknowledged. [`verify`] reads every record
+//! and changes nothing. [`repair`] replaces lost records with fillers, and rolls each affected group
+//! back to an earlier state. `losses` decides how far.
 //!
-//! A rolled-back replica has lost entries, and possibly a vote, that other members rely on. It must
-//! not simply resume. First have a healthy member remove it from its Raft group, then add it again.
+//! A rolled-back replica has lost entries, and possibly a vote, that other members rely on. It has the
+//! mark [`REPAIRED`], and must join its Raft group as a new member.
 //!
 //! # Source
 //! Alagappan et al. 2018, "Protocol-Aware Recovery for Consensus-Based Storage" (a replica that
 //! forgets what it acknowledged can lose what a majority had).
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     io,
     ops::Range,
     path::{Path, PathBuf},
 };
 
-use bytes::Bytes;
-
+use self::losses::Losses;
 use super::{
-    index::{IndexChange, Indexes},
+    index::IndexChange,
     op::{GroupId, Op, OpError},
     summary::Summary,
 };
@@ -37,6 +34,8 @@ use crate::{
     record::{self, Found, HEADER_BYTES, Lsn, RECORD_BYTES_MAX},
     segment::{self, HeaderError, SEGMENT_HEADER_BYTES},
 };
+
+mod losses;
 
 /// The size of the smallest record. Every lost record was at least this large.
 const FILLER_BYTES: usize = HEADER_BYTES + 16;
@@ -150,7 +149,8 @@ pub fn verify(disk: &dyn Disk, dir: &Path) -> Result<Verified, VerifyError> {
 /// # Errors
 /// [`VerifyError`].
 pub fn repair(disk: &dyn Disk, dir: &Path) -> Result<Verified, VerifyError> {
-    let Inspection { found, fills, wipes, torn, unfinished, next, .. } = Inspection::of(disk, dir)?;
+    let Inspection { found, fills, wipes, torn, unfinished, next, losses, .. } =
+        Inspection::of(disk, dir)?;
     if found.is_intact() {
         return Ok(found);
     }
@@ -168,14 +168,17 @@ pub fn repair(disk: &dyn Disk, dir: &Path) -> Result<Verified, VerifyError> {
     // Write the rollbacks first. Without them, the fillers would only hide the corruption.
     let path = segment_path(dir, next);
     remove_summary(disk, &path).map_err(io_error(&path))?;
-    disk::replace(disk, &path, &rollbacks(&found.groups, next)).map_err(io_error(&path))?;
-    for wipe in &wipes {
-        remove_summary(disk, &wipe.path).map_err(io_error(&wipe.path))?;
-        wipe.write(disk)?;
-    }
-    for fill in &fills {
-        fill.write(disk, dir)?;
-    }
+    disk::replace(disk, &path, &encode_segment(next, &losses.corrections()))
+        .map_err(io_error(&path))?;
+    // An interrupted repair needs the summaries that it has used, so they are removed last.
+    let used = BTreeSet::from_iter(losses.summarized().map(|it| segment_path(dir, it)));
+    let mut changed = BTreeSet::from_iter(fills.iter().map(|it| segment_path(dir, it.segment)));
+    changed.extend(wipes.iter().map(|it| it.path.clone()));
+    let remove = |path: &PathBuf| remove_summary(disk, path).map_err(io_error(path));
+    changed.difference(&used).try_for_each(remove)?;
+    wipes.iter().try_for_each(|wipe| wipe.write(disk))?;
+    fills.iter().try_for_each(|fill| fill.write(disk, dir))?;
+    used.iter().try_for_each(remove)?;
     // This also flushes the directory.
     FlushedFile::replace(disk, dir, Lsn(next.0 - 1)).map_err(io_error(dir))?;
     Ok(found)
@@ -191,27 +194,12 @@ fn io_error(path: &Path) -> impl FnOnce(io::Error) -> VerifyError + use<> {
 /// group's owner replaces it with an empty one.
 pub const REPAIRED: u8 = u8::MAX;
 
-/// Builds a segment whose records roll back the affected groups.
-fn rollbacks(groups: &[FoundGroup], first: Lsn) -> Vec<u8> {
+fn encode_segment(first: Lsn, ops: &[(GroupId, Op)]) -> Vec<u8> {
     let mut bytes = segment::header(first).to_vec();
-    let mut lsn = first;
-    let mut put = |group: GroupId, op: &Op| {
+    for (lsn, (group, op)) in (first.0..).zip(ops) {
         let mut payload = Vec::new();
-        op.encode(group, &mut payload);
-        record::append(&mut bytes, lsn, first, &payload);
-        lsn = lsn.next();
-    };
-    for group in groups.iter().filter(|group| group.in_doubt) {
-        if !group.lost.is_empty() && group.lost.start < group.bounds.start {
-            // A removal record was lost, so the data of a removed group is mixed with that of its
-            // successor.
-            put(group.id, &Op::Removed);
-            continue;
-        }
-        if !group.lost.is_empty() {
-            put(group.id, &Op::Truncated { from: group.lost.start });
-        }
-        put(group.id, &Op::MetadataSet(vec![(REPAIRED, Bytes::from_static(&[1]))]));
+        op.encode(*group, &mut payload);
+        record::append(&mut bytes, Lsn(lsn), first, &payload);
     }
     bytes
 }
@@ -236,7 +224,9 @@ impl Wipe {
         let write = || -> io::Result<()> {
             let file = disk.open(&self.path, false)?;
             let length = usize::try_from(self.bytes.end - self.bytes.start);
-            file.write_all_at(&vec![0; length.map_err(io::Error::other)?], self.bytes.start)?;
+            if !self.bytes.is_empty() {
+                file.write_all_at(&vec![0; length.map_err(io::Error::other)?], self.bytes.start)?;
+            }
             file.sync_data()
         };
         write().map_err(io_error(&self.path))
@@ -263,7 +253,6 @@ impl Fill {
                 self.records(&mut whole, 0);
                 return disk::replace(disk, &path, &whole);
             }
-            remove_summary(disk, &path)?;
             let file = disk.open(&path, false)?;
             let mut fillers = Vec::new();
             let padded_len = usize::try_from(self.bytes.end - self.bytes.start);
@@ -308,51 +297,7 @@ struct Inspection {
     previous_end: Option<(Wipe, Option<Summary>)>,
     /// The number of the next record.
     next: Lsn,
-    indexes: Indexes,
-    untrusted: Untrusted,
-}
-
-/// For each affected group, the first index that cannot be trusted.
-#[derive(Debug, Default)]
-struct Untrusted {
-    rollbacks: BTreeMap<GroupId, u64>,
-    /// Whether the corruption may affect every group.
-    all: bool,
-}
-
-impl Untrusted {
-    /// Marks `groups` (all groups if `None`) as untrusted from their next index in `indexes`.
-    fn begin(&mut self, groups: Option<&BTreeSet<GroupId>>, indexes: &Indexes) {
-        let affected: Vec<GroupId> = match groups {
-            Some(groups) => groups.iter().copied().collect(),
-            None => indexes.0.keys().copied().collect(),
-        };
-        self.all |= groups.is_none();
-        for group in affected {
-            let next = indexes.0.get(&group).map_or(0, |index| index.next());
-            self.rollbacks
-                .entry(group)
-                .and_modify(|first_untrusted| *first_untrusted = next.min(*first_untrusted))
-                .or_insert(next);
-        }
-    }
-
-    /// Extends a group's untrusted range over a later record, which may depend on lost records.
-    fn extend(&mut self, group: GroupId, index_change: &IndexChange) {
-        if self.all {
-            self.rollbacks.entry(group).or_insert(0);
-        }
-        let Some(first_untrusted) = self.rollbacks.get_mut(&group) else { return };
-        match index_change {
-            IndexChange::Entries(run, _) => *first_untrusted = run.first.min(*first_untrusted),
-            IndexChange::Truncated { from } => *first_untrusted = (*from).min(*first_untrusted),
-            IndexChange::Removed => *first_untrusted = 0,
-            IndexChange::Carried(_)
-            | IndexChange::Purged { .. }
-            | IndexChange::MetadataSet(_)
-            | IndexChange::Blank => {}
-        }
-    }
+    losses: Losses,
 }
 
 impl Inspection {
@@ -374,8 +319,7 @@ impl Inspection {
             unfinished: None,
             previous_end: None,
             next: Lsn(1),
-            indexes: Indexes::default(),
-            untrusted: Untrusted::default(),
+            losses: Losses::default(),
         };
         let mut bytes = Vec::new();
         for (n, name) in names.iter().enumerate() {
@@ -424,6 +368,10 @@ impl Inspection {
         self.found.segments += 1;
         self.found.bytes += bytes.len() as u64;
         let summary = Summary::load(disk, path, first);
+        let covering = summary.as_ref().filter(|it| !is_last && it.covers_segment(disk, path));
+        self.losses.begin_segment(first, covering);
+        // Lost records at the end are found as if another record followed them.
+        let end = covering.and_then(|it| Some((usize::try_from(it.end).ok()?, it.next, it.next)));
         self.previous_end = None;
         if !has_header {
             self.found.damage.push(Damage {
@@ -447,14 +395,18 @@ impl Inspection {
                     )?;
                     offset = (offset + size).min(bytes.len());
                 }
-                Found::End if bytes[offset..].iter().all(|&byte| byte == 0) => {
+                Found::End
+                    if end.is_none_or(|(_, next, _)| next <= self.next)
+                        && bytes[offset..].iter().all(|&byte| byte == 0) =>
+                {
                     self.clean(path, offset, bytes.len(), is_last, summary);
                     return Ok(());
                 }
                 Found::End | Found::Broken | Found::Record { .. } => {
                     let next = self.next;
-                    let mut later =
-                        records_from(bytes, offset).filter(move |(_, lsn, _)| *lsn > next);
+                    let mut later = records_from(bytes, offset)
+                        .chain(end)
+                        .filter(move |(_, lsn, _)| *lsn > next);
                     let Some((at, lsn, flushed)) = later.next() else {
                         self.tail(path, bytes, offset, is_last, summary.as_ref());
                         return Ok(());
@@ -498,7 +450,7 @@ impl Inspection {
             let mut summaries = own.into_iter().chain(previous_end.flatten());
             let summary = summaries.find(|summary| summary.next == first);
             let groups = summary.map(|it| it.groups());
-            self.untrusted.begin(groups.as_ref(), &self.indexes);
+            self.losses.on_damage(first, groups.as_ref());
             let records = self.next.0..first.0;
             self.found.damage.push(Damage {
                 path: missing,
@@ -563,7 +515,7 @@ impl Inspection {
     ) {
         // A summary lists groups, not records, so every group in this segment may be affected.
         let groups = summary.filter(|it| bytes.end <= it.end).map(Summary::groups);
-        self.untrusted.begin(groups.as_ref(), &self.indexes);
+        self.losses.on_damage(Lsn(records.end), groups.as_ref());
         self.found.damage.push(Damage { path: path.to_owned(), bytes, records, groups });
     }
 
@@ -578,8 +530,7 @@ impl Inspection {
             VerifyError::Op { path, offset: location.offset, error }
         })?;
         if index_change != IndexChange::Blank {
-            self.untrusted.extend(group, &index_change);
-            self.indexes.apply(location.segment, group, &index_change);
+            self.losses.on_record(group, &index_change);
         }
         self.found.records += 1;
         self.next = location.lsn.next();
@@ -587,31 +538,18 @@ impl Inspection {
     }
 
     fn groups(&mut self) {
-        let has_hole = self.indexes.0.values().any(|index| index.hole().is_some());
-        if has_hole
+        if self.losses.has_hole()
             && self.found.torn_bytes > 0
             && let Some(Wipe { path, bytes }) = &self.torn
         {
             // The apparent torn tail held the missing data, which had been acknowledged.
             let (path, bytes) = (path.clone(), bytes.clone());
-            let records = self.next.0..self.next.0;
-            self.untrusted.begin(None, &self.indexes);
+            let records = self.next.0..self.next.next().0;
+            self.losses.on_damage(self.next, None);
             self.found.damage.push(Damage { path, bytes, records, groups: None });
             self.found.torn_bytes = 0;
         }
-        let groups = self.indexes.0.iter().map(|(&id, index)| {
-            let bounds = index.first()..index.next();
-            let hole = index.hole().map_or(bounds.end, |hole| hole.start);
-            let first_untrusted = self
-                .untrusted
-                .rollbacks
-                .get(&id)
-                .map_or(bounds.end, |first_untrusted| *first_untrusted);
-            let lost = hole.min(first_untrusted.max(bounds.start))..bounds.end;
-            let in_doubt = self.untrusted.rollbacks.contains_key(&id) || !lost.is_empty();
-            FoundGroup { id, bounds, lost, in_doubt }
-        });
-        self.found.groups = groups.collect();
+        self.found.groups = self.losses.groups();
     }
 }
 

@@ -743,6 +743,13 @@ async fn corrupted(seed: u64) -> (FaultyDisk, BTreeMap<GroupId, Vec<Model>>) {
         }
         _ => disk.flip_bit(&victim, rng.below(written), 5),
     }
+    while rng.chance(0.3) {
+        let path = Path::new(DIR).join(&names[rng.below(names.len())]);
+        let length = disk::read(&disk, &path).unwrap().map_or(0, |it| it.len());
+        if length > 24 {
+            disk.flip_bit(&path, 24 + rng.below(length - 24), 3);
+        }
+    }
     (disk, states)
 }
 
@@ -801,6 +808,68 @@ async fn a_repair_rolls_back_only_the_affected_groups() {
     assert!(all == 1 || intact * 2 < all, "{intact} of {all} logs had no detectable damage");
 }
 
+/// Flips a bit of the first entry with the text "needle".
+fn damage_needle(disk: &FaultyDisk) {
+    let find = |name: &String| {
+        let path = Path::new(DIR).join(name);
+        let at = disk::read(disk, &path).unwrap()?.windows(6).position(|it| it == b"needle")?;
+        Some((path, at))
+    };
+    let (path, at) = segments(disk).iter().find_map(find).unwrap();
+    disk.flip_bit(&path, at, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repair_discards_nothing_for_a_damaged_entry_that_was_dropped() {
+    for (is_removed, has_summary) in [(false, false), (false, true), (true, false), (true, true)] {
+        let disk = FaultyDisk::new(1);
+        let log = open(&disk).unwrap();
+        let (damaged, other) = (GroupId(1), GroupId(2));
+        append(&log.group(other), &[10]).await.unwrap();
+        log.group(damaged).append(vec![(0, "needle".into())], drop);
+        maintenance().await;
+        append(&log.group(other), &[600]).await.unwrap();
+        match is_removed {
+            true => log.remove(damaged, drop),
+            false => purge(&log.group(damaged), 0).await,
+        }
+        maintenance().await;
+        append(&log.group(damaged), &[10, 10]).await.unwrap();
+        let state = |log: &SharedLog| [damaged, other].map(|id| Model::of(&log.group(id), ""));
+        let before = state(&log);
+        drop(log);
+        damage_needle(&disk);
+        if !has_summary {
+            disk.remove(&Path::new(DIR).join(&segments(&disk)[0]).with_extension("idx")).unwrap();
+        }
+        disk.crash_in_flush(&Path::new(DIR).join(&segments(&disk)[0]), 0);
+        let found = verify(&disk, Path::new(DIR)).unwrap();
+        repair(&*disk.mount(), Path::new(DIR)).unwrap_err();
+        repair(&disk, Path::new(DIR)).unwrap();
+        let after = state(&open(&disk).unwrap());
+        assert_eq!(after[0], before[0], "{found:?}");
+        assert_eq!(found.groups[0].in_doubt, !is_removed && !has_summary);
+        // Without a summary, the lost record may have been one of the other group.
+        assert_eq!(after[1] == before[1], has_summary, "{found:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_damaged_entry_is_never_read_as_the_entry_that_it_replaced() {
+    let disk = FaultyDisk::new(1);
+    let group = open(&disk).unwrap().group(GroupId(1));
+    append(&group, &[10, 10]).await.unwrap();
+    group.truncate_from(1, drop);
+    group.append(vec![(1, "needle".into())], drop);
+    maintenance().await;
+    append(&group, &[600]).await.unwrap();
+    maintenance().await;
+    drop(group);
+    damage_needle(&disk);
+    let read = open(&disk).unwrap().group(GroupId(1)).read(1..2, usize::MAX);
+    assert!(matches!(read, Err(ReadError::Damaged { index: 1, .. })), "{read:?}");
+}
+
 #[tokio::test(start_paused = true)]
 async fn verification_reports_the_damage_of_each_group() {
     let disk = FaultyDisk::new(1);
@@ -825,7 +894,7 @@ async fn verification_reports_the_damage_of_each_group() {
     assert_eq!(damage.bytes, 24 + 2 * record as u64..24 + 3 * record as u64);
     let [one, two] = &corrupted.groups[..] else { panic!("{corrupted:?}") };
     assert_eq!((one.bounds.clone(), one.lost.clone(), one.in_doubt), (0..5, 2..5, true));
-    assert!(!two.in_doubt || damage.groups.as_ref().unwrap().contains(&GroupId(2)));
+    assert!(!two.in_doubt);
 }
 
 #[tokio::test(start_paused = true)]
