@@ -29,6 +29,8 @@ const LEASE_PREFIX: &str = "program/";
 
 /// A token from this number on is a time in microseconds. A lower one counts leases.
 const CLOCK_TOKENS_MIN: u64 = 1 << 48;
+/// A token that is further behind the start of its program, in microseconds, counts leases too.
+const CLOCK_ERROR_MAX: u64 = 86_400_000_000;
 /// A floor is a whole millisecond plus the number of placements, which two sides of a partition may count
 /// differently.
 const PLACEMENTS_PER_MS: u64 = 1_000;
@@ -116,7 +118,16 @@ impl SingletonLeases {
                 lease = HeldLease::acquire(&fencing, clock, &leased, holder, *last).await;
                 *last = lease.token();
             }
-            let offset = match lease.token() < CLOCK_TOKENS_MIN && floor >= CLOCK_TOKENS_MIN {
+            let times_from = CLOCK_TOKENS_MIN.max(floor.saturating_sub(CLOCK_ERROR_MAX));
+            // An offset would double a time, and a later run without one would get a lower token.
+            while (times_from..floor).contains(&lease.token()) {
+                "the clock of the lease service to pass the start of the program"
+                    .clone_into(&mut awaited.lock());
+                tokio::time::sleep(RETRY_INTERVAL).await;
+                lease = HeldLease::acquire(&fencing, clock, &leased, holder, *last).await;
+                *last = lease.token();
+            }
+            let offset = match lease.token() < times_from && floor >= CLOCK_TOKENS_MIN {
                 true => floor.saturating_add(1).next_multiple_of(PLACEMENTS_PER_MS),
                 false => 0,
             };

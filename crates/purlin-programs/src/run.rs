@@ -378,10 +378,10 @@ impl RateLimiter {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicI64, Ordering};
+    use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
     use purlin_core::{Clock, Incarnation, NodeId, WallTime};
-    use purlin_services::lease::{Fencing, InMemoryLeases};
+    use purlin_services::lease::{Fencing, InMemoryLeases, Lease, LeaseFuture, Leases};
 
     use super::*;
     use crate::{LogLimits, Logs, SingletonLeases};
@@ -498,20 +498,56 @@ mod tests {
         }
     }
 
+    /// Grants every lease, with a token that is one million above the last.
+    #[derive(Debug)]
+    struct CountingLeases(AtomicU64);
+
+    impl Leases for CountingLeases {
+        fn acquire<'a>(
+            &'a self,
+            name: &'a str,
+            holder: &'a NodeId,
+            _: Duration,
+        ) -> LeaseFuture<'a, Lease> {
+            let token = self.0.fetch_add(1_000_000, Ordering::Relaxed);
+            Box::pin(async move { Ok(Lease { name: name.into(), holder: holder.clone(), token }) })
+        }
+
+        fn renew<'a>(&'a self, _: &'a Lease, _: Duration) -> LeaseFuture<'a, ()> {
+            Box::pin(async { Ok(()) })
+        }
+
+        fn release<'a>(&'a self, _: &'a Lease) -> LeaseFuture<'a, ()> {
+            Box::pin(async { Ok(()) })
+        }
+
+        fn holder<'a>(&'a self, _: &'a str) -> LeaseFuture<'a, Option<NodeId>> {
+            Box::pin(async { Ok(None) })
+        }
+    }
+
     #[tokio::test(start_paused = true)]
     async fn the_token_of_a_singleton_grows_with_a_lease_service_that_cannot_raise_its_tokens() {
         let clock: Arc<dyn Clock> = PausedClock::new();
-        let leases = Arc::new(InMemoryLeases::new(Arc::clone(&clock)));
-        let leases = SingletonLeases::new(Fencing { leases, ttl: 8 * SECOND });
-        let (node, name) = (NodeId::new("n1".parse().unwrap(), Incarnation(1)), "job".into());
         let created = 1_800_000_000_000_000;
-        // The token of the last run without a lease.
-        let mut last = created - 1;
-        // After a partition, the placement that survives may have been counted lower.
-        for placements in [0, 40, 3] {
-            let lease = leases.acquire(&name, &node, created + placements, &clock).await.unwrap();
-            assert!(lease.token() > std::mem::replace(&mut last, lease.token()));
-            lease.release().await;
+        let (large_counter, late_clock) = (1 << 49, created - 2_500_000);
+        let services: [Arc<dyn Leases>; 3] = [
+            Arc::new(InMemoryLeases::new(Arc::clone(&clock))),
+            Arc::new(CountingLeases(AtomicU64::new(large_counter))),
+            Arc::new(CountingLeases(AtomicU64::new(late_clock))),
+        ];
+        for leases in services {
+            let leases = SingletonLeases::new(Fencing { leases, ttl: 8 * SECOND });
+            let (node, name) = (NodeId::new("n1".parse().unwrap(), Incarnation(1)), "job".into());
+            // The token of the last run without a lease.
+            let mut last = created - 1;
+            // After a partition, the placement that survives may have been counted lower.
+            for placements in [0, 40, 3, 4] {
+                let lease =
+                    leases.acquire(&name, &node, created + placements, &clock).await.unwrap();
+                assert!(lease.token() > std::mem::replace(&mut last, lease.token()));
+                lease.release().await;
+            }
         }
     }
 
