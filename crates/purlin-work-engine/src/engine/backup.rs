@@ -327,6 +327,14 @@ mod tests {
     }
 
     #[test]
+    fn a_recovered_store_does_not_claim_that_a_missing_job_has_ended() {
+        let (mut engine, raise) =
+            (Engine::default(), Command::raise_tokens_and_ids(1_800_000_000_000_000));
+        engine.apply(Now::default(), raise).into_result().unwrap();
+        assert!(format!("{:?}", engine.job(7).err()).contains("a recovery has lost it"));
+    }
+
+    #[test]
     fn a_later_restore_of_one_backup_issues_greater_tokens() {
         let header =
             Header { now: Now { wall_ms: 5, log_ms: 0 }, last_token: 7, ..Header::default() };

@@ -182,10 +182,14 @@ impl Engine {
     }
 
     fn not_found(&self, id: JobId) -> Refusal {
-        NotFound.with(if (1..=self.header.last_id).contains(&id) {
+        /// Only a recovery raises the ids this far. It skips those of the jobs that it has lost.
+        const RAISED_IDS_MIN: JobId = 1 << 48;
+        NotFound.with(if !(1..=self.header.last_id).contains(&id) {
+            format!("job {id} does not exist")
+        } else if self.header.last_id < RAISED_IDS_MIN {
             format!("job {id} has ended and is no longer stored")
         } else {
-            format!("job {id} does not exist")
+            format!("job {id} is not stored: it has ended, or a recovery has lost it")
         })
     }
 }
