@@ -211,13 +211,13 @@ impl Raft {
         rows: RowsConfig,
         dependencies: Dependencies,
     ) -> Result<Self, StartError> {
-        Self::start_among(&BTreeSet::new(), config, rows, dependencies)
+        Self::start_repairing(&BTreeSet::new(), config, rows, dependencies)
     }
 
     /// As [`Raft::start_with`]. If `voters` names another node, a damaged log is rolled back. The caller must
     /// set a registrar, so that a group whose entries are all lost does not start empty.
     #[doc(hidden)]
-    pub fn start_among(
+    pub fn start_repairing(
         voters: &BTreeSet<NodeName>,
         config: RaftConfig,
         rows: RowsConfig,

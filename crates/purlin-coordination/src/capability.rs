@@ -146,7 +146,7 @@ impl Capability for CoordinationCapability {
             rng: host.fork_rng(),
         };
         let config = Self::raft_config(host, &section, data);
-        let raft = Raft::start_among(voters, config, section.rows, dependencies)?;
+        let raft = Raft::start_repairing(voters, config, section.rows, dependencies)?;
         let catalogue = Catalogue::open(host, &raft, section.rows.scrub_every)?;
         if voters.iter().eq([&host.id().name])
             && raft.stored_replicas(&[MAIN.to_owned()]).is_empty()

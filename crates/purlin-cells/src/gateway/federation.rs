@@ -103,8 +103,12 @@ impl Federation {
             remote,
             rng: fork(),
         };
-        let raft =
-            Raft::start_among(&gateway.config.voters, config, RowsConfig::default(), dependencies)?;
+        let raft = Raft::start_repairing(
+            &gateway.config.voters,
+            config,
+            RowsConfig::default(),
+            dependencies,
+        )?;
         let digests = gateway.catalogue.global_digests(&raft, &rpc)?;
         raft.set_registrar(Box::new(founding::Hooks(Arc::downgrade(gateway))));
         let global = raft.group(GLOBAL, &gateway.config.voters).await?;

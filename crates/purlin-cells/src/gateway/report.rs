@@ -1,6 +1,9 @@
 //! What a gateway reports: the status, alarms, facts for a review, and gauges.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use futures_util::{StreamExt as _, stream};
 use purlin_core::NodeName;
@@ -83,9 +86,18 @@ impl Gateway {
 
     /// The voters of the global group. A gateway that is no voter has them from the directory.
     pub(super) fn voters(&self) -> Vec<NodeName> {
-        let own = self.federation().ok().and_then(|it| it.global.status()).map(|it| it.voters);
-        let listed = || self.view.lock().voters.iter().filter_map(|it| it.parse().ok()).collect();
-        let known = own.filter(|it| !it.is_empty()).unwrap_or_else(listed);
+        let listed = BTreeSet::<NodeName>::from_iter(
+            self.view.lock().voters.iter().filter_map(|it| it.parse().ok()),
+        );
+        let own = self.federation().ok().and_then(|it| {
+            let (status, me) = (it.global.status()?, it.global.node());
+            // The log of a voter that was replaced while it was down receives no more entries.
+            let is_replaced = !listed.is_empty()
+                && !listed.contains(me)
+                && (status.leader.is_none() || self.global_replica().is_none_or(|it| !it.votes));
+            (!is_replaced && !status.voters.is_empty()).then_some(status.voters)
+        });
+        let known = own.unwrap_or(listed);
         if known.is_empty() { self.config.voters.clone() } else { known }.into_iter().collect()
     }
 

@@ -31,7 +31,7 @@ const FAILED_READS_MAX: u64 = 12;
 const CHANGE_WITHIN: Duration = Duration::from_secs(60);
 
 impl Gateway {
-    fn global_replica(&self) -> Option<Replica> {
+    pub(super) fn global_replica(&self) -> Option<Replica> {
         self.federation().ok()?.raft.stored_replicas(&[GLOBAL.to_owned()]).remove(GLOBAL)
     }
 

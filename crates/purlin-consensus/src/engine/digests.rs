@@ -31,7 +31,7 @@ pub struct Digest {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Digests(Mutex<State>);
+pub(super) struct DigestProgress(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -42,7 +42,7 @@ struct State {
     last: Option<Digest>,
 }
 
-impl Digests {
+impl DigestProgress {
     /// Returns the hash of `entry` if it is a marker at which this member must hash its state.
     #[inline]
     pub(super) fn take_marker(&self, entry: &[u8]) -> Option<u64> {

@@ -44,7 +44,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     ChangeError, Engine,
-    log::durable,
+    log::{durable, restore_term_order},
     recovery::Epoch,
     types::{MemberNode, Membership},
     wire,
@@ -79,6 +79,7 @@ pub(super) async fn id_of(log: &GroupLog, random_id: u64) -> io::Result<u64> {
         // Persist the number first, because all later votes and acknowledgements depend on it.
         renumber(log, random_id).await?;
         if is_repaired(log) {
+            restore_term_order(log).await?;
             durable(|done| log.put_meta(REPAIRED, Bytes::new(), done)).await?;
         }
         return Ok(random_id);

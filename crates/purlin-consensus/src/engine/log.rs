@@ -23,10 +23,12 @@ use purlin_store::{AppendError, shared::GroupLog};
 use tokio::sync::oneshot;
 
 use super::{
-    codec::{decode_entry, decode_log_id, decode_vote, encode_entry, encode_log_id, encode_vote},
+    codec::{
+        decode_entry, decode_log_id, decode_vote, encode_entry, encode_log_id, encode_vote, term_of,
+    },
     confirm::VoteAndLogBounds,
     machine::AppliedState,
-    types::{Entry, LogId, Types, Vote},
+    types::{Entry, LeaderId, LogId, Types, Vote},
     watermarks::Watermarks,
 };
 
@@ -101,6 +103,32 @@ impl Log {
             None => Ok(None),
         }
     }
+}
+
+/// Restores the order of the terms in a repaired log, which may have lost a truncation or a vote.
+pub(super) async fn restore_term_order(log: &GroupLog) -> io::Result<()> {
+    let bounds = log.bounds();
+    let term_at = |index: u64| -> io::Result<Option<u64>> {
+        let Some((_, bytes)) = log.read(index..index + 1, READ_BYTES_MAX)?.pop() else {
+            return Ok(None);
+        };
+        Ok(Some(term_of(&decode_entry(index, &bytes)?.log_id)))
+    };
+    let purged = log.mark().map(|it| decode_log_id(&it)).transpose()?.flatten();
+    let mut term = purged.as_ref().map_or(0, term_of);
+    match term_at(bounds.start)? {
+        Some(first) if first < term => {
+            durable(|done| log.truncate_from(bounds.start, done)).await?
+        }
+        Some(_) => term = term_at(bounds.end - 1)?.unwrap_or(term),
+        None => {}
+    }
+    let vote = log.meta(VOTE).map(|it| decode_vote(&it)).transpose()?;
+    if vote.map_or(0, |it| it.leader_id.term) < term {
+        let vote = Vote { leader_id: LeaderId { term, voted_for: 0 }, committed: false };
+        durable(|done| log.put_meta(VOTE, encode_vote(&vote), done)).await?;
+    }
+    Ok(())
 }
 
 /// Waits for a change of the log to be durable.
@@ -304,6 +332,22 @@ mod tests {
         engine::types::Payload,
         hosted::{Hosted, tests::Ledger},
     };
+
+    #[tokio::test]
+    async fn a_repaired_log_has_no_entry_or_vote_from_before_its_purged_term() -> io::Result<()> {
+        for (entry_term, bounds, vote_term) in [(1, 1..1, 2), (3, 1..2, 3)] {
+            let disk = FaultyDisk::new(1).mount();
+            let shared = SharedLog::open(disk, Path::new("/log"), SharedLogConfig::default());
+            let log = shared.expect("an empty log").group(GroupId(1));
+            let entry = Entry { log_id: log_id(entry_term, 1), payload: Payload::Blank };
+            durable(|done| log.purge_through(0, encode_log_id(Some(&log_id(2, 0))), done)).await?;
+            durable(|done| log.append(vec![(1, encode_entry(&entry))], done)).await?;
+            restore_term_order(&log).await?;
+            let vote = decode_vote(&log.meta(VOTE).expect("a vote"))?;
+            assert_eq!((log.bounds(), vote.leader_id.term), (bounds, vote_term));
+        }
+        Ok(())
+    }
 
     #[tokio::test]
     async fn applying_entries_that_the_log_lacks_is_an_error() {

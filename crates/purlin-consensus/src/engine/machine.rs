@@ -21,7 +21,7 @@ use purlin_rows::{Checkpoint, Fault, Rows};
 
 use super::{
     codec::{decode_meta, encode_meta, term_of},
-    digests::Digests,
+    digests::DigestProgress,
     rows::{RowStore, snapshot_of},
     snapshots::{Snapshots, StoredSnapshot},
     types::{LogId, Proposal, SnapshotMeta, StoredMembership, Types},
@@ -68,7 +68,7 @@ pub(crate) struct AppliedState {
     issued: tokio::sync::Notify,
     /// The machine's kind and its cached status.
     cached_status: Mutex<(&'static str, Status)>,
-    pub(super) digests: Digests,
+    pub(super) digests: DigestProgress,
 }
 
 pub(crate) struct State {
@@ -164,7 +164,7 @@ impl AppliedState {
             ended: watch::Sender::new(false),
             issued: tokio::sync::Notify::new(),
             cached_status,
-            digests: Digests::default(),
+            digests: DigestProgress::default(),
         }))
     }
 

@@ -114,7 +114,7 @@ fn find_damage(log: &GroupLog) -> Option<(PathBuf, u64)> {
 }
 
 impl Raft {
-    async fn log_damage(&self, id: u64, log: &SharedLog) -> Option<(PathBuf, u64)> {
+    async fn first_damaged_entry(&self, id: u64, log: &SharedLog) -> Option<(PathBuf, u64)> {
         let entries = log.group(GroupId(id));
         self.snapshots(id).offload(move || find_damage(&entries)).await.ok()?
     }
@@ -134,7 +134,7 @@ impl Raft {
     /// Purges a damaged entry that the failed `engine` has applied. A leader finds such damage when it fills a
     /// new member, so the group may need its vote.
     pub(super) async fn purge_damage(&self, group: &str, engine: &Engine, log: &SharedLog) {
-        let Some((path, index)) = self.log_damage(engine.group(), log).await else {
+        let Some((path, index)) = self.first_damaged_entry(engine.group(), log).await else {
             return;
         };
         let path = path.display();
@@ -155,7 +155,7 @@ impl Raft {
         opening: &Opening<'_>,
         log: &SharedLog,
     ) -> io::Result<bool> {
-        let Some((path, index)) = self.log_damage(opening.id, log).await else {
+        let Some((path, index)) = self.first_damaged_entry(opening.id, log).await else {
             self.0.damaged_logs.lock().remove(&opening.id);
             return Ok(false);
         };

@@ -153,6 +153,9 @@ impl Majority {
             false if !self.is_open => {
                 format!("start {missing}, and let your program open or end the group")
             }
+            false if set.iter().all(|(voter, counts)| *counts || voter == node) => {
+                format!("wait until the hold or the drain of {missing} has ended")
+            }
             false => format!("bring back {missing} first"),
         };
         Some(format!(

@@ -76,15 +76,19 @@ fn recoveries(steps: &[&Step]) -> BTreeMap<NodeName, RecoveryParts> {
 
 /// Returns the nodes whose copies count as lost, and the newest other copy.
 ///
-/// Only a current voter's copy replaces a damaged one. A former member may be much further behind.
+/// Only a current voter's copy replaces a damaged one. A former member, or a log that was rolled back,
+/// may be much further behind.
 fn without_damaged<'a>(
     replicas: &BTreeMap<&'a NodeName, &'a Replica>,
 ) -> (BTreeSet<NodeName>, Option<(&'a NodeName, &'a Replica)>) {
     let Some((_, latest)) = newest(replicas) else { return (BTreeSet::new(), None) };
     let (damaged, intact): (BTreeMap<_, _>, _) =
         replicas.clone().into_iter().partition(|(_, it)| it.is_damaged);
+    let has_vote = |it: &Replica| latest.voters.iter().flatten().any(|(_, log, _)| *log == it.log);
     let is_voter = |(node, it): &(&NodeName, &Replica)| {
+        let is_rolled_back = has_vote(latest) && !has_vote(it) && it.last < latest.last;
         it.recoveries == latest.recoveries
+            && !is_rolled_back
             && latest.voters.iter().flatten().any(|(voter, ..)| voter == *node)
     };
     match newest(&intact).filter(is_voter) {

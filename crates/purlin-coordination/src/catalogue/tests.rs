@@ -102,7 +102,7 @@ fn a_voter_may_stop_only_if_a_majority_remains() {
     let whole = survey(vec![(1, leader(1)), (2, voter(2, 9)), (3, voter(3, 9))]);
     assert_eq!(whole.majorities(&nodes(&[]))[0].tolerates(&nodes(&[])), Some(1));
     assert_eq!((needs(&whole, 1, &[]), needs(&whole, 4, &[1, 2])), (None, None));
-    assert!(needs(&whole, 1, &[3]).unwrap().ends_with("bring back n3 first"));
+    assert!(needs(&whole, 1, &[3]).unwrap().ends_with("the hold or the drain of n3 has ended"));
     let one_down = survey(vec![(1, leader(1)), (2, voter(2, 9))]);
     assert!(needs(&one_down, 2, &[]).unwrap().contains("1 of 3 voters and needs 2"));
     assert_eq!(needs(&one_down, 3, &[]), None);
@@ -174,6 +174,8 @@ fn a_damaged_copy_counts_as_lost_only_beside_an_intact_voter() {
     let remedy = |replicas| survey(replicas).recovery().pop().map(|it| it.remedy);
     assert_eq!(remedy(vec![damaged(1), (2, voter(2, 8))]), Some(Remedy::Copy(node(2), 8)));
     assert_eq!(remedy(vec![damaged(1), (4, voter(4, 2))]), Some(Remedy::Copy(node(1), 9)));
+    let rolled_back = Replica { log: 77, ..voter(2, 2) };
+    assert_eq!(remedy(vec![damaged(1), (2, rolled_back)]), Some(Remedy::Copy(node(1), 9)));
     assert_eq!(remedy(vec![damaged(1), damaged(2)]), None);
     assert_eq!(remedy(vec![damaged(1), (2, voter(2, 9)), (3, voter(3, 9))]), None);
 }

@@ -456,7 +456,10 @@ fn the_autopilot_gives_the_global_vote_of_a_dead_gateway_to_another_of_its_cell(
         catalogue(&node).set_autopilot(Some(&autopilot)).await.unwrap();
     };
     world.run_for(secs(5)).unwrap().on("a2", switch_on).unwrap();
-    world.crash("a1").run_for(secs(30)).unwrap().crash("c1").run_for(secs(20)).unwrap();
+    world.crash("a1").run_for(secs(30)).unwrap().restart("a1").unwrap().run_for(secs(15)).unwrap();
+    let tolerance = async |node: Node| catalogue(&node).global().unwrap().tolerance().await;
+    assert_eq!(world.on("a1", tolerance).unwrap(), (true, None), "its old log has no vote");
+    world.crash("a1").crash("c1").run_for(secs(20)).unwrap();
     on(&mut world, "b1", async |node| node.cells().set_home("t", "b").await);
 }
 
