@@ -439,6 +439,7 @@ impl Raft {
         };
         Box::pin(opened)
             .await
+            .inspect(|_| _ = self.0.unusable.lock().remove(&opening.id))
             .map_err(|error| GroupError::Io { group: opening.name.to_owned(), error })
     }
 

@@ -119,6 +119,13 @@ impl Gateway {
         if let Ok(federation) = self.federation() {
             alarms.extend(federation.digests.alarms());
             alarms.extend(
+                federation
+                    .raft
+                    .unusable_groups()
+                    .into_iter()
+                    .map(|text| Alarm::error("group", text)),
+            );
+            alarms.extend(
                 federation.raft.damaged_log_copy().map(|text| Alarm::warning("disk", text)),
             );
         }

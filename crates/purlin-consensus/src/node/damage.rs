@@ -34,7 +34,7 @@ pub(super) struct Opening<'a> {
     pub(super) name: &'a str,
     pub(super) id: u64,
     pub(super) kind: Kind,
-    /// The configured voters.
+    /// The configured voters, and those that this node has learned of since.
     pub(super) contacts: &'a BTreeSet<NodeName>,
     /// The stopped engine whose files are opened again.
     pub(super) previous: Option<Engine>,
@@ -66,12 +66,11 @@ impl Raft {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, why));
             }
         }
-        self.0.unusable.lock().remove(&id);
         Ok(())
     }
 
-    /// Leaves a group closed until its file can be replaced. Its log counts as blank meanwhile.
-    fn wait_for_majority(&self, opening: &Opening<'_>, why: &str) {
+    /// Leaves a group closed until its damaged file can be replaced.
+    pub(super) fn wait_for_majority(&self, opening: &Opening<'_>, why: &str) {
         if self.0.unusable.lock().insert(opening.id) {
             tracing::error!(group = opening.name, "{why}");
             tokio::spawn(replace_when_possible(Arc::downgrade(&self.0), opening.id));
@@ -82,14 +81,14 @@ impl Raft {
         self.0.unusable.lock().contains(&id)
     }
 
-    /// Returns one sentence for each group that waits for a new snapshot or file of rows.
+    /// Returns one sentence for each group that waits for a new log, snapshot or file of rows.
     #[doc(hidden)]
     #[must_use]
     pub fn unusable_groups(&self) -> Vec<String> {
         let (unusable, groups) = (self.0.unusable.lock().clone(), self.0.groups.read());
         let text = |name: &str| {
             format!(
-                "the snapshot or the file of rows of group {name} is damaged or missing on this node, and its \
+                "the log, the snapshot or the file of rows of group {name} is damaged or missing on this node, and its \
                  log is kept until a majority of the other voters works: start them, or see `purlin recover`"
             )
         };
@@ -112,7 +111,6 @@ impl Raft {
         };
         let rows = |opened: Result<_, Fault>, damage| {
             let checkpoint = opened.map_err(io::Error::other)?;
-            self.0.unusable.lock().remove(&opening.id);
             Ok(OpenRows { checkpoint, damage, checker: (opening.kind.make)() })
         };
         let Some(why) = damage else { return rows(opened, None) };

@@ -6,7 +6,7 @@
 //! | the log does not open, and the node has peers | copy the log aside, and roll each affected group back |
 //! | a running group cannot read an entry that it has applied | take a snapshot, and purge the entry; the log keeps its vote |
 //! | a group cannot read another entry, and a majority works without it | discard that group's log |
-//! | otherwise | keep the log; a recovery counts it as damaged |
+//! | otherwise | keep the log until a majority works; a recovery counts it as damaged |
 //!
 //! A log that has lost entries has a new number. It votes again when a majority has admitted it, or when an operator
 //! recovers from it.
@@ -161,6 +161,10 @@ impl Raft {
         };
         self.0.damaged_logs.lock().insert(opening.id, index);
         if !self.has_majority_elsewhere(opening, log).await {
+            if opening.previous.is_none() && opening.contacts.iter().any(|it| *it != self.0.me) {
+                let why = format!("{} is damaged, and no majority can replace it", path.display());
+                self.wait_for_majority(opening, &why);
+            }
             return Ok(false);
         }
         tracing::error!(group = opening.name, path = %path.display(), "the log is damaged: rejoining as a new member");

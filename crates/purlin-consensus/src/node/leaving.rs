@@ -53,6 +53,7 @@ impl Raft {
         running.founders = None;
         // Stop the background tasks, which would reopen the group.
         running.tasks = None;
+        self.0.unusable.lock().remove(&id);
         self.0.groups.write().insert(id, running);
         if let Some(engine) = engine {
             engine.stop().await;

@@ -126,7 +126,8 @@ impl Raft {
         };
         prepared.map_err(|error| GroupError::Io { group: group_state.name.clone(), error })?;
         let previous = group_state.engine().filter(|_| before != ReopenMode::Discard);
-        let (name, contacts) = (&group_state.name, &group_state.voters);
+        let known = &group_state.voters | &*group_state.contacts.lock();
+        let (name, contacts) = (&group_state.name, &known);
         let engine = self.open(Opening { name, id, kind, contacts, previous }, &log).await?;
         group_state.set_engine(engine.clone());
         self.start_tasks(running, Some(engine));

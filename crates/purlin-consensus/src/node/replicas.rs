@@ -172,6 +172,10 @@ impl Raft {
         let replica = |name: &String| {
             let id = Some(GroupId(group_id(name))).filter(|id| stored.contains(id))?;
             let replica = match self.engine(name) {
+                // A log that cannot open has no vote, so it has no number.
+                Err(_) if self.has_damaged_log(id, &log, None) => {
+                    Replica { is_damaged: true, ..Replica::default() }
+                }
                 // Without its snapshot, the log counts as blank.
                 _ if self.is_unusable(id.0) => Replica { is_open: true, ..Replica::default() },
                 Ok(engine) if engine.last().is_none() => {
@@ -184,10 +188,6 @@ impl Raft {
                 }
                 Ok(engine) => replica_of(&engine),
                 Err(_) if self.has_ended(id.0) => return None,
-                // A log that cannot open has no vote, so it has no number.
-                Err(_) if self.has_damaged_log(id, &log, None) => {
-                    Replica { is_damaged: true, ..Replica::default() }
-                }
                 Err(_) => {
                     let is_damaged = identity::is_repaired(&log.group(id));
                     Replica {

@@ -2,8 +2,8 @@
 //!
 //! After a recovery or a removal, groups have too few voters. If a new node is ready at once,
 //! a script replaces the only node that has the data. A node that has been ready is not affected,
-//! unless the recovery has excluded its logs. For the same reason, an operator's change of `main` waits for
-//! the groups that follow it.
+//! unless the recovery has excluded its logs, or has brought back a group whose log it lacks. For the same reason,
+//! an operator's change of `main` waits for the groups that follow it.
 
 use std::time::Duration;
 

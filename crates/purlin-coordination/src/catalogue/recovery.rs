@@ -223,7 +223,7 @@ impl Catalogue {
             if let Remedy::Copy(node, _) | Remedy::Empty(node) | Remedy::Working(node) =
                 &step.remedy
             {
-                for other in &step.discarding {
+                for other in step.discarding.union(&step.damaged) {
                     let discard = (step.group.clone(), RecoveryPart::Discard(node.clone()));
                     discards.entry(other.clone()).or_default().push(discard);
                 }

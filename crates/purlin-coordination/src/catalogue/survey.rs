@@ -228,6 +228,9 @@ impl Catalogue {
         if groups.is_empty() {
             return Failures::new();
         }
+        for (group, _) in groups.iter().filter(|(_, it)| matches!(it, RecoveryPart::Discard(_))) {
+            self.0.votes.send_modify(|votes| votes.on_recovered(group));
+        }
         self.0.is_recovering.store(true, Ordering::Relaxed);
         let results = groups.iter().zip(self.0.raft.recover_all(groups).await);
         self.0.is_recovering.store(false, Ordering::Relaxed);

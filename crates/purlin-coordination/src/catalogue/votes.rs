@@ -5,7 +5,7 @@
 //! | is the recorded one | replies, and the log has caught up since the start | ready |
 //! | is the recorded one | does not reply for 3 s | ready: another node cannot help it |
 //! | is another, or missing | replies, or may be elected | not ready |
-//! | is another, or missing | can never be elected | ready, and the group is reported as lost |
+//! | is another, or missing | can never be elected | ready until a recovery, and the group is reported as lost |
 //!
 //! A learner and a user's group that this node has not opened do not count.
 
@@ -43,7 +43,7 @@ pub(super) struct Votes {
     missing: Vec<String>,
     /// The groups that need a log which this node lacks, and can never elect a leader again.
     lost: Vec<String>,
-    /// The groups that are about to give this node a vote. Empty once it has been ready.
+    /// The groups that are about to give this node a vote. Empty once it has been ready, until a recovery.
     pub(super) expected: Vec<String>,
 }
 
@@ -55,6 +55,8 @@ pub(super) struct VoteChecks {
     growth: Growth,
     /// Since when each group with an intact log has had no leader to compare that log with.
     waiting_since: BTreeMap<String, Instant>,
+    /// The groups that were lost at the last check.
+    lost: Vec<String>,
     /// The number of openers when all votes were settled for the first time.
     settled_with: Option<usize>,
 }
@@ -81,6 +83,11 @@ impl Votes {
                 Some(format!("this node has not regained its vote in {}", label(missing)))
             }
         }
+    }
+
+    /// Makes this node unready at once, if it was ready only because `group` was lost.
+    pub(super) fn on_recovered(&mut self, group: &str) {
+        self.missing.extend(self.lost.extract_if(.., |it| it == group));
     }
 
     pub(super) fn alarms(&self, me: &NodeName) -> Vec<Alarm> {
@@ -200,7 +207,10 @@ impl Catalogue {
                 let may_exist = |node: &NodeName, log| {
                     survey.log(node, &group).is_none_or(|found| found == Some(log))
                 };
-                let list = if copy.groups[&group].has_majority(may_exist) {
+                let record = &copy.groups[&group];
+                let mut copies = survey.replicas.values().filter_map(|it| it.get(&group));
+                let is_recovered = copies.any(|it| it.votes && it.recoveries > record.position.0);
+                let list = if is_recovered || record.has_majority(may_exist) {
                     &mut votes.missing
                 } else {
                     &mut votes.lost
@@ -211,15 +221,23 @@ impl Catalogue {
         if !votes.missing.is_empty() {
             *self.0.lacked_log_at.lock() = Some(Instant::now());
         }
-        // A node whose logs a recovery has excluded begins again, like one that has just started.
-        if replicas.get(MAIN).is_some_and(|it| it.is_excluded) {
+        // A node begins again, like one that has just started, if a recovery has excluded its logs or has
+        // brought back a group whose loss let it be ready.
+        let is_excluded = replicas.get(MAIN).is_some_and(|it| it.is_excluded);
+        let lost_before = std::mem::replace(&mut checks.lost, votes.lost.clone());
+        if is_excluded || lost_before.iter().any(|it| !votes.lost.contains(it)) {
             (checks.growth, checks.settled_with) = (Growth::default(), None);
-        } else if checks.settled_with != Some(openers.len()) {
+        }
+        if !is_excluded && checks.settled_with != Some(openers.len()) {
             votes.expected =
                 Box::pin(self.expected_votes(&mut checks.growth, &openers, outdated)).await;
             checks.settled_with = votes.is_settled().then_some(openers.len());
         }
         self.0.votes.send_if_modified(|known| {
+            // A recovery has overtaken this check.
+            if known.lost != before.lost {
+                return false;
+            }
             // A capability that has started meanwhile may have more groups.
             votes.is_checked = self.0.openers.lock().len() == openers.len();
             std::mem::replace(known, votes) != *known

@@ -279,6 +279,36 @@ fn a_recovery_counts_a_log_that_cannot_be_replayed_as_damaged() {
 }
 
 #[test]
+fn a_node_that_was_ready_without_a_lost_group_waits_for_its_vote_after_the_recovery() {
+    let mut world = with_small_segments();
+    world.on("a", write_rows).unwrap();
+    world.run_for(secs(2)).unwrap().crash("b").crash("c");
+    for host in ["b", "c"] {
+        change_log(&world, host, "/data/raft/log", &[1]);
+        world.restart(host).unwrap();
+    }
+    let is_ready = async |node: Node| catalogue(&node).unready_reason().await.is_none();
+    assert!(world.run_for(secs(15)).unwrap().on("b", is_ready).unwrap());
+    world.on("a", crate::catalogue::recover).unwrap();
+    for host in ["b", "c"] {
+        assert!((0..100).any(|_| world.run_for(ms(100)).unwrap().on(host, is_ready).unwrap()));
+    }
+    world.crash("a").run_for(secs(5)).unwrap();
+    assert!(world.on("b", reads_row_9).unwrap());
+}
+
+#[test]
+fn a_node_with_a_damaged_log_of_main_starts_before_the_others() {
+    let mut world = with_small_segments();
+    write_keys(&mut world, 200);
+    change_log(world.crash("a").crash("c").crash("b"), "b", "/data/raft/log", &[1]);
+    world.restart("b").unwrap().run_for(secs(10)).unwrap();
+    world.restart("a").unwrap().restart("c").unwrap().run_for(secs(20)).unwrap();
+    world.crash("a").run_for(secs(5)).unwrap();
+    assert_eq!(world.on("b", has_needle).unwrap(), Some(true));
+}
+
+#[test]
 fn one_recovery_brings_back_voters_whose_logs_have_only_a_vote_left() {
     let mut world = with_small_segments();
     write_keys(&mut world, 3);
