@@ -342,6 +342,11 @@ fn describe<'a>(step: &'a Step, survey: &Survey) -> (&'static str, Option<&'a No
                 );
                 text += &format!("; the damaged copy on {other} ends at {last}, and is discarded");
             }
+            let kept = &survey.replicas[node][&step.group];
+            if kept.voters.iter().flatten().any(|(voter, log, _)| voter == node && *log != kept.log)
+            {
+                text += "; this copy was repaired or replaced, and may lack writes that it had acknowledged";
+            }
             if step.keeps_damage {
                 text += "; this copy is damaged, and no voter has an intact one";
             }

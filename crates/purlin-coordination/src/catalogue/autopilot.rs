@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use purlin_consensus::{GroupStatus, Role, node::Replica};
+use purlin_consensus::{GroupStatus, Role, node::Replica, placement};
 use purlin_core::NodeName;
 use purlin_host::GroupMembers;
 use tokio::{
@@ -24,6 +24,7 @@ use tokio::{
 use super::{
     Catalogue, LocalCopy, MAIN, Wanted, Write,
     plan::{Group, Host, HostState, Hosts, Members, Names, Plan, Step, VoterRecord, next_step},
+    record::Record,
     settings::wanted_key,
 };
 
@@ -215,9 +216,39 @@ impl Catalogue {
         match Box::pin(moved).await {
             Ok(()) => tracing::info!(group, ?voters, "a group now has the voters of main"),
             // Expected while a member is down or runs an older release.
-            Err(error) => tracing::debug!(group, %error, "a group cannot follow main yet"),
+            Err(error) => {
+                let growth = Box::pin(self.grow_recovered(&group, &voters, &learners)).await;
+                tracing::debug!(group, %error, ?growth, "a group cannot follow main yet");
+            }
         }
         group
+    }
+
+    /// Adds those of `voters` that can join a recovered group, so that a dead one does not keep it at one copy.
+    async fn grow_recovered(
+        &self,
+        group: &str,
+        voters: &Names,
+        learners: &Names,
+    ) -> Result<(), String> {
+        let is_small = |it: &Record| it.position.0 > 0 && it.voters.len() < voters.len();
+        let Some(record) = self.copy().groups.get(group).filter(|it| is_small(it)).cloned() else {
+            return Ok(());
+        };
+        let now = placement::Members {
+            voters: record.voters.into_keys().collect(),
+            learners: record.learners,
+        };
+        let mut hosts = self.hosts_of(voters, None, &mut Seen::new(), &mut Seen::new());
+        self.confirm(group, &now.voters, &mut hosts).await?;
+        let available = voters.iter().filter(|it| hosts[*it].state == HostState::Available);
+        let after = Names::from_iter(available.chain(&now.voters).cloned());
+        if after == now.voters {
+            return Ok(());
+        }
+        let learners = learners & &now.learners;
+        let grown = self.0.raft.replace_members(group, Some(now), &after, &learners, MOVE_WITHIN);
+        grown.await.map_err(|it| it.to_string())
     }
 
     /// Rates the members and `voters` by this node's view alone.

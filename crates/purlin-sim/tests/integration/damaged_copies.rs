@@ -298,6 +298,19 @@ fn a_node_that_was_ready_without_a_lost_group_waits_for_its_vote_after_the_recov
 }
 
 #[test]
+fn a_recovered_group_grows_while_a_voter_of_main_is_down() {
+    for (kept, damaged) in [("a", "b"), ("b", "a")] {
+        let mut world = with_small_segments();
+        world.on("a", write_rows).unwrap();
+        world.run_for(secs(2)).unwrap().crash("c").crash(damaged);
+        change_log(&world, damaged, "/data/raft/log", &[1]);
+        recover(world.restart(damaged).unwrap(), kept);
+        let status = |node: &Node| node.raft().unwrap().status_of("purlin.tables.default");
+        assert_eq!(world.at(kept, status).flatten().unwrap().voters.len(), 2);
+    }
+}
+
+#[test]
 fn a_node_with_a_damaged_log_of_main_starts_before_the_others() {
     let mut world = with_small_segments();
     write_keys(&mut world, 200);
