@@ -2,6 +2,8 @@
 
 use std::io;
 
+use purlin_store::disk::is_bad_sector;
+
 /// Why a file of rows cannot be used on this node. Other nodes are not affected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -33,8 +35,7 @@ impl Fault {
 
     /// Classifies a failed read. Reopening repairs neither a short file nor a bad sector.
     pub(crate) fn of_read(error: io::Error) -> Self {
-        const EIO: i32 = 5;
-        match error.kind() == io::ErrorKind::UnexpectedEof || error.raw_os_error() == Some(EIO) {
+        match error.kind() == io::ErrorKind::UnexpectedEof || is_bad_sector(&error) {
             true => Self::Damaged(error.to_string()),
             false => error.into(),
         }

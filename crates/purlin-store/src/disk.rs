@@ -21,6 +21,9 @@ pub use faulty::{CrashStyle, DiskFaults, FaultyDisk};
 pub use gate::{Closed, Gate};
 pub use step::{Step, StepCount};
 
+/// The error number with which Unix reports a sector that cannot be read.
+const EIO: i32 = 5;
+
 /// A file system, accessed by path. Cheap to share.
 pub trait Disk: Send + Sync + fmt::Debug {
     /// Opens `path` for reading and writing. Creates a missing file if `create` is true.
@@ -108,6 +111,13 @@ pub enum LockError {
     /// A disk operation failed.
     #[error(transparent)]
     Io(#[from] io::Error),
+}
+
+/// Whether a read has failed because of the device. Such data counts as damaged.
+#[doc(hidden)]
+#[must_use]
+pub fn is_bad_sector(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(EIO)
 }
 
 /// Reads the whole file `path`. Returns `None` if it does not exist.

@@ -254,7 +254,6 @@ fn choose(
     older: &Path,
     first: u64,
 ) -> io::Result<(SnapshotCheck, Option<StoredSnapshot>)> {
-    const EIO: i32 = 5;
     let usable = |stored: &StoredSnapshot| {
         let meta = decode_meta(&stored.meta).ok();
         meta.is_some_and(|meta| meta.last_log_id.map_or(0, |id| id.index + 1) >= first)
@@ -263,7 +262,7 @@ fn choose(
     drop(disk.remove(&temp_path(path)));
     // A file with a bad sector counts as one that does not decode.
     let read = |path: &Path| match disk::read(disk, path) {
-        Err(error) if error.raw_os_error() == Some(EIO) => Ok(Some(Vec::new())),
+        Err(error) if disk::is_bad_sector(&error) => Ok(Some(Vec::new())),
         read => read,
     };
     let newest = read(path)?;

@@ -127,14 +127,19 @@ fn a_sharded_store_outlives_a_recovery_that_starts_main_empty() {
     assert!(world.on("a", get).unwrap().entry.is_some());
 }
 
-/// Changes the first text "needle" in the segments of `dir`, by an exclusive or with `mask`.
-pub(crate) fn change_log(world: &World, host: &str, dir: &str, mask: &[u8]) {
+/// Returns the file and the offset of the first text "needle" in the segments of `dir`.
+fn find_needle(world: &World, host: &str, dir: &str) -> (PathBuf, usize) {
     let (disk, dir) = (world.disk(host).mount(), Path::new(dir));
     let find = |name: &String| {
         let bytes = purlin_store::disk::read(&*disk, &dir.join(name)).unwrap()?;
         Some((dir.join(name), bytes.windows(6).position(|it| it == b"needle")?))
     };
-    let (path, at) = disk.list(dir).unwrap().iter().find_map(find).unwrap();
+    disk.list(dir).unwrap().iter().find_map(find).unwrap()
+}
+
+/// Changes that text by an exclusive or with `mask`.
+pub(crate) fn change_log(world: &World, host: &str, dir: &str, mask: &[u8]) {
+    let (disk, (path, at)) = (world.disk(host).mount(), find_needle(world, host, dir));
     let changed = Vec::from_iter(b"needle".iter().zip(mask).map(|(byte, mask)| byte ^ mask));
     disk.open(&path, false).unwrap().write_all_at(&changed, at as u64).unwrap();
 }
@@ -169,6 +174,16 @@ fn a_voter_with_a_damaged_log_gets_a_new_one_and_votes_again() {
         world.restart("b").unwrap().run_for(secs(15)).unwrap().crash("a").run_for(secs(5)).unwrap();
         assert_eq!(world.on("b", has_needle).unwrap(), Some(true), "{kilobytes}");
     }
+}
+
+#[test]
+fn a_voter_with_a_bad_sector_in_its_log_gets_a_new_one_and_votes_again() {
+    let mut world = with_small_segments();
+    write_keys(&mut world, 200);
+    let (path, at) = find_needle(world.crash("b"), "b", "/data/raft/log");
+    world.disk("b").fail_reads_at(&path, at);
+    world.restart("b").unwrap().run_for(secs(15)).unwrap().crash("a").run_for(secs(5)).unwrap();
+    assert_eq!(world.on("b", has_needle).unwrap(), Some(true));
 }
 
 #[test]

@@ -101,6 +101,8 @@ struct Contents {
     flushed: Image,
     /// Changes since the last flush, in order.
     pending: Vec<Change>,
+    /// The offset of a byte that cannot be read.
+    unreadable: Option<usize>,
 }
 
 /// A file's contents. The bytes after the last written one read as zeros and use no space.
@@ -248,6 +250,15 @@ impl FaultyDisk {
         contents.flushed.written[offset] ^= 1 << bit;
     }
 
+    /// Fails each later read of the byte at `offset` in `path`, as a bad sector does.
+    ///
+    /// # Panics
+    /// If the file does not exist.
+    #[doc(hidden)]
+    pub fn fail_reads_at(&self, path: &Path, offset: usize) {
+        self.shared.lock().files[path].lock().unreadable = Some(offset);
+    }
+
     /// Simulates a process kill or a power failure, depending on `style`. Releases all locks.
     /// Operations on previously opened files and mounted handles fail from now on.
     pub fn crash(&self, style: CrashStyle) {
@@ -325,7 +336,7 @@ impl State {
     fn lose_writes(&mut self, style: CrashStyle) {
         let Self { files, rng, faults, .. } = self;
         for contents in files.values() {
-            let Contents { now, flushed, pending } = &mut *contents.lock();
+            let Contents { now, flushed, pending, .. } = &mut *contents.lock();
             if style == CrashStyle::Kept {
                 flushed.clone_from(now);
                 pending.clear();
@@ -538,7 +549,13 @@ impl FaultyFile {
 impl DiskFile for FaultyFile {
     fn read_exact_at(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
         let _state = self.mounted_state()?;
-        self.contents.lock().now.read(into, to_usize(offset)?)
+        let (contents, offset) = (self.contents.lock(), to_usize(offset)?);
+        match contents.unreadable {
+            Some(at) if (offset..offset + into.len()).contains(&at) => {
+                Err(io::Error::from_raw_os_error(super::EIO))
+            }
+            _ => contents.now.read(into, offset),
+        }
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

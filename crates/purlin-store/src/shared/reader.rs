@@ -16,7 +16,7 @@ use super::{
     op::{GroupId, Op},
 };
 use crate::{
-    disk::{Disk, DiskFile},
+    disk::{Disk, DiskFile, is_bad_sector},
     log::segment_path,
     record::{self, Found, Lsn},
 };
@@ -36,8 +36,8 @@ pub enum ReadError {
         /// The underlying I/O error.
         error: io::Error,
     },
-    /// The data on disk is corrupt. The entries are lost on this node only. Stop the member and let
-    /// it fetch them from another member.
+    /// The data on disk is corrupt, or lies in a bad sector. The entries are lost on this node only.
+    /// Stop the member and let it fetch them from another member.
     #[error(
         "{path} is damaged between bytes {from} and {to}: group {group} cannot read its entry \
          {index}; `purlin raft log verify {dir}` lists the damage, and `purlin raft log repair \
@@ -111,12 +111,15 @@ impl Reader {
         run: &Run,
         range: &Range<u64>,
     ) -> Result<Vec<(u64, Bytes)>, ReadError> {
-        let bytes = self.span(run).map_err(|error| {
-            let path = segment_path(&self.dir, run.segment);
-            ReadError::Io { path, error }
-        })?;
         let wanted = range.start.max(run.first)..range.end.min(run.next);
-        extract_entries(group, run, &wanted, bytes).map_err(|index| ReadError::Damaged {
+        let entries = match self.span(run) {
+            Ok(bytes) => extract_entries(group, run, &wanted, bytes),
+            Err(error) if is_bad_sector(&error) => Err(wanted.start),
+            Err(error) => {
+                return Err(ReadError::Io { path: segment_path(&self.dir, run.segment), error });
+            }
+        };
+        entries.map_err(|index| ReadError::Damaged {
             path: segment_path(&self.dir, run.segment),
             dir: self.dir.clone(),
             from: run.offset,
