@@ -295,7 +295,7 @@ impl Task {
             successors.retain(|(name, _)| status.voters.contains(name));
             successors.sort_by_key(|(_, follower)| std::cmp::Reverse(follower.matched));
             for (successor, _) in successors {
-                if self.group_state.has_disk_space(&successor, PROBE_TIMEOUT).await {
+                if self.group_state.is_eligible(&successor, PROBE_TIMEOUT).await {
                     tracing::warn!(group = self.group_state.name, %successor, "the disk is full: transferring leadership");
                     // The outer loop retries a failed transfer.
                     drop(self.engine.transfer(&successor).await);
@@ -323,7 +323,7 @@ impl Task {
                 (follower.matched, preference::tie_breaker(self.group_state.id, name))
             });
             while let Some((successor, _)) = successors.pop() {
-                if self.group_state.has_disk_space(successor, SLOW_TRANSFER_INTERVAL).await {
+                if self.group_state.is_eligible(successor, SLOW_TRANSFER_INTERVAL).await {
                     tracing::warn!(group = self.group_state.name, %successor, "this node is slow: transferring leadership");
                     // The outer loop retries a failed transfer.
                     drop(self.engine.transfer(successor).await);

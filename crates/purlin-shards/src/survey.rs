@@ -28,7 +28,9 @@ const ASK_AGAIN_MAX: Duration = Duration::from_secs(60);
 #[derive(Debug, Serialize, Deserialize)]
 struct Report {
     is_host: bool,
-    has_space: bool,
+    /// Whether it can take a new replica. Release 0.1.2 knows only a full disk as a reason.
+    #[serde(rename = "has_space")]
+    takes_replicas: bool,
     #[serde(default)]
     is_rebuilding: bool,
     /// The shards that the node leads with a majority, by the name of their group.
@@ -87,7 +89,7 @@ pub(crate) struct Survey {
 #[derive(Debug)]
 pub(crate) struct Known {
     id: Option<NodeId>,
-    /// Its last reply: whether it holds shards, and whether it has disk space.
+    /// Its last reply: whether it holds shards, and whether it can take a new replica.
     reply: Option<(bool, bool)>,
     /// When it was last asked, and since when it has not been usable.
     asked_at: Instant,
@@ -118,7 +120,7 @@ impl Inner {
         let leads = statuses.into_iter().map(|it| (it.name.clone(), self.led(it))).collect();
         Report {
             is_host: self.is_host,
-            has_space: self.raft.has_disk_space(),
+            takes_replicas: self.raft.has_disk_space() && !self.raft.has_excluded_replica(),
             is_rebuilding: self.catalogue.is_rebuilding(),
             leads,
         }
@@ -171,7 +173,7 @@ impl Inner {
             let id = view.get(&node).map(|member| member.id.clone());
             let entry = known.entry(node).or_insert_with(Known::new);
             (entry.id, entry.asked_at) = (id, Instant::now());
-            entry.reply = report.as_ref().map(|it| (it.is_host, it.has_space));
+            entry.reply = report.as_ref().map(|it| (it.is_host, it.takes_replicas));
             for (group, led) in report.into_iter().flat_map(|report| report.leads) {
                 if shards.get(&group).is_none_or(|other| other.term < led.term) {
                     shards.insert(group, led);
@@ -211,7 +213,7 @@ impl Inner {
                 // The pause doubles, because it is as long as the node had been missing.
                 let missing =
                     it.missing_since.map(|since| it.asked_at.saturating_duration_since(since));
-                it.reply.is_none_or(|(_, has_space)| !has_space)
+                it.reply.is_none_or(|(_, takes_replicas)| !takes_replicas)
                     && it.asked_at.elapsed() >= missing.unwrap_or(ASK_AGAIN_MAX).min(ASK_AGAIN_MAX)
             }
             _ => true,
@@ -226,7 +228,7 @@ impl Inner {
                 && known.id.as_ref() == Some(&it.id)
                 && self.rpc.rpc().authorizer().allows(it.name(), Action::Vote)
         });
-        let is_usable = is_usable && known.reply.is_some_and(|(_, has_space)| has_space);
+        let is_usable = is_usable && known.reply.is_some_and(|(_, takes_replicas)| takes_replicas);
         known.missing_since =
             (!is_usable).then(|| known.missing_since.unwrap_or_else(Instant::now));
         let slow = self.rpc.cluster().slow_members();

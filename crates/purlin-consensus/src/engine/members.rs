@@ -229,7 +229,8 @@ impl Engine {
         Ok(added)
     }
 
-    /// Waits until the log `id` is nearly current or removed, or this node loses leadership.
+    /// Waits until the log `id` is nearly current or removed, or this node loses leadership. A log that has
+    /// accepted no entry is not current, however short the group's log is.
     async fn caught_up(&self, id: u64) {
         let mut changes = self.0.raft.metrics();
         loop {
@@ -242,7 +243,7 @@ impl Engine {
                 let next = |last: Option<u64>| last.map_or(0, |last| last + 1);
                 let matched = logs.get(&id).copied().flatten().map(|id| id.index);
                 let lacks = next(metrics.last_log_index).saturating_sub(next(matched));
-                if lacks <= self.0.config.lag_max() {
+                if matched.is_some() && lacks <= self.0.config.lag_max() {
                     return;
                 }
             }
@@ -294,6 +295,12 @@ impl Engine {
                         let why = format!("{name} did not reply or has not opened the group");
                         return Err(ChangeError::Refused(why));
                     };
+                    if identity.last.is_some() && identity.epoch != self.epoch() {
+                        return Err(ChangeError::Refused(format!(
+                            "the group was recovered without the log of {name}: discard that log with \
+                             `purlin recover`, or wipe {name}"
+                        )));
+                    }
                     identity.id
                 }
             };

@@ -191,10 +191,16 @@ impl GroupState {
         Some(all)
     }
 
-    /// Whether the node `name` confirms in time that it uses the group and has free disk space.
-    pub(crate) async fn has_disk_space(&self, name: &NodeName, within: Duration) -> bool {
+    /// Whether the group was recovered without this node's log.
+    pub(crate) fn is_excluded(&self) -> bool {
+        self.engine().is_some_and(|engine| engine.is_excluded())
+    }
+
+    /// Whether the node `name` confirms in time that it uses the group, has free disk space, and has no
+    /// excluded log of the group.
+    pub(crate) async fn is_eligible(&self, name: &NodeName, within: Duration) -> bool {
         if *name == self.me {
-            return self.disk_space.has_space();
+            return self.disk_space.has_space() && !self.is_excluded();
         }
         let reply = self.call(DISK_SPACE, name, Instant::now() + within, &[]).await;
         reply.is_ok_and(|reply| postcard::from_bytes(&reply).unwrap_or(false))
@@ -213,7 +219,7 @@ impl GroupState {
         let nodes = view.members.iter().filter(fits);
         let probes = nodes.map(async |member| {
             let (node, zone) = (member.name().clone(), member.meta.zone.clone());
-            let is_eligible = self.has_disk_space(&node, ELIGIBILITY_TIMEOUT).await;
+            let is_eligible = self.is_eligible(&node, ELIGIBILITY_TIMEOUT).await;
             is_eligible.then_some(Bucket { node, weight: 1, zone })
         });
         // Each node gets the whole timeout, because a voter that does not reply is replaced.

@@ -73,11 +73,13 @@ impl RawHandler for Inbox {
         if let (RequestKind::Ended, Some(inner)) = (self.kind, &inner) {
             return ending::on_ended(Raft(Arc::clone(inner)), head.group, request, body);
         }
-        if let (RequestKind::DiskSpace, Some(inner), Some(_)) = (self.kind, &inner, &group_state) {
-            let has_space = Raft(Arc::clone(inner)).has_disk_space();
+        if let (RequestKind::DiskSpace, Some(inner), Some(group)) =
+            (self.kind, &inner, &group_state)
+        {
+            let is_eligible = Raft(Arc::clone(inner)).has_disk_space() && !group.is_excluded();
             if let Some(responder) = request.responder.take() {
                 // Sending fails only if the caller is no longer waiting.
-                drop(responder.reply(|into| into.encode(&has_space)));
+                drop(responder.reply(|into| into.encode(&is_eligible)));
             }
             return;
         }

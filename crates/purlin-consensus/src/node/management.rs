@@ -165,9 +165,9 @@ pub(super) async fn execute(
             ManageRequest::Members { voters, learners, replaces } => {
                 let planned = replaces.as_ref().map(|it| voters - &it.voters).unwrap_or_default();
                 for new in planned {
-                    if !group_state.has_disk_space(&new, TARGET_REPLY_TIMEOUT).await {
+                    if !group_state.is_eligible(&new, TARGET_REPLY_TIMEOUT).await {
                         return ManageReply::Refused(format!(
-                            "{new} has a full disk, did not reply or has not opened the group"
+                            "{new} has a full disk or an excluded log, did not reply or has not opened the group"
                         ));
                     }
                 }

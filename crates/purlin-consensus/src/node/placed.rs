@@ -39,6 +39,13 @@ impl Raft {
             && space.is_none_or(|(free, _)| free >= FREE_BYTES_MIN)
     }
 
+    /// Whether such a group was recovered without this node's log, which then cannot join it again.
+    #[must_use]
+    pub fn has_excluded_replica(&self) -> bool {
+        let groups = Vec::from_iter(self.0.groups.read().values().map(|it| it.group_state.clone()));
+        groups.iter().any(|it| it.name.starts_with(Self::PLACED_PREFIX) && it.is_excluded())
+    }
+
     pub(super) fn is_placed(&self, id: u64) -> bool {
         let groups = self.0.groups.read();
         groups.get(&id).is_some_and(|it| it.group_state.name.starts_with(Self::PLACED_PREFIX))

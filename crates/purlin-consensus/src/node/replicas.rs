@@ -255,7 +255,7 @@ impl Raft {
         self.has_ended(group_id(name))
     }
 
-    /// Returns the reachable nodes that have opened the group `name`, may vote and have disk space.
+    /// Returns the reachable nodes that have opened the group `name`, may vote, and can take a replica.
     #[purlin_macros::compiled_once]
     pub async fn eligible_for(&self, name: &str) -> BTreeSet<NodeName> {
         let Ok(group) = self.group_state(name) else { return BTreeSet::new() };

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use purlin_consensus::{GroupStatus, Role, node::Replica, placement};
+use purlin_consensus::{GroupStatus, Role, placement};
 use purlin_core::NodeName;
 use purlin_host::GroupMembers;
 use tokio::{
@@ -340,22 +340,11 @@ impl Catalogue {
         if let Some(node) = survey.without_method.first() {
             return Err(format!("{node} runs an earlier release"));
         }
-        let own = survey.replicas.get(&self.0.me).and_then(|it| it.get(group));
-        // The log of another recovery accepts no entries from this node.
-        let is_unusable = |it: &Replica| {
-            it.is_excluded
-                || (it.last.is_some()
-                    && own.is_some_and(|own| {
-                        own.recoveries == it.recoveries && own.recovery_mark != it.recovery_mark
-                    }))
-        };
         for (node, host) in hosts {
             let (has_replied, is_marked) =
                 (survey.replicas.contains_key(node), marks.keys().any(|it| it.0 == *node));
-            let is_excluded =
-                survey.replicas.get(node).is_some_and(|it| it.values().any(is_unusable));
             let is_confirmed = match host.state {
-                HostState::Available if is_excluded => false,
+                HostState::Available if survey.is_excluded(node, &self.0.me, group) => false,
                 HostState::Gone => !has_replied,
                 _ => {
                     has_replied && !is_marked && (voters.contains(node) || eligible.contains(node))
@@ -403,7 +392,11 @@ impl Catalogue {
         };
         let mut hosts = hosts.clone();
         let marks = self.marks().await.map_err(|error| error.to_string())?;
-        hosts.retain(|node, _| marks.keys().all(|it| it.0 != *node));
+        // A lost node may have returned with its old log since the move began.
+        let survey = self.survey_of(Some(new.clone()), vec![group.to_owned()]).await;
+        hosts.retain(|node, _| {
+            marks.keys().all(|it| it.0 != *node) && !survey.is_excluded(node, &self.0.me, group)
+        });
         match next_step(&moving, &own, &hosts) {
             None => Ok(()),
             Some(Step::Change(voters, learners)) => {

@@ -60,6 +60,17 @@ impl Survey {
         Some(self.replicas.get(node)?.get(group).map(|it| it.log))
     }
 
+    /// Whether `node` has a log of `group` that accepts no entries from that of `member`, because only one
+    /// of them has been through a recovery.
+    pub(super) fn is_excluded(&self, node: &NodeName, member: &NodeName, group: &str) -> bool {
+        let replica = |node| self.replicas.get(node)?.get(group);
+        let epoch = |it: &Replica| (it.recoveries, it.recovery_mark);
+        replica(node).is_some_and(|it| {
+            let is_of_other_epoch = replica(member).is_some_and(|own| epoch(own) != epoch(it));
+            it.is_excluded || (it.last.is_some() && is_of_other_epoch)
+        })
+    }
+
     /// Lists every group with the nodes that have a log of it. `main` is always listed.
     pub(super) fn groups(&self) -> BTreeMap<&str, BTreeMap<&NodeName, &Replica>> {
         let recorded = self.records.keys().map(String::as_str).chain([MAIN]);

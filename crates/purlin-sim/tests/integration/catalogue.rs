@@ -21,7 +21,7 @@ use purlin::{
 };
 use purlin_sim::{World, condition::members, ms, secs};
 
-const NAMES: [&str; 3] = ["a", "b", "c"];
+pub(crate) const NAMES: [&str; 3] = ["a", "b", "c"];
 
 thread_local! {
     static APPLIED: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
@@ -208,7 +208,7 @@ fn the_key_for_the_autopilot_applies_only_to_a_new_cluster() {
     assert!(!has_autopilot(&mut world));
 }
 
-fn names(text: &str) -> BTreeSet<NodeName> {
+pub(crate) fn names(text: &str) -> BTreeSet<NodeName> {
     text.split_whitespace().map(|name| name.parse().unwrap()).collect()
 }
 

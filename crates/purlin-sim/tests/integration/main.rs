@@ -20,6 +20,7 @@ mod nodes;
 mod overlay;
 mod pipelines;
 mod raft;
+mod returning_nodes;
 mod review_collection;
 mod review_faults;
 mod scenarios;
