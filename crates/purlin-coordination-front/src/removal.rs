@@ -13,7 +13,7 @@ use purlin_cluster::{View, swim::State};
 use purlin_consensus::{ManageError, Raft, placement};
 use purlin_coordination::{
     CoordinationCapability,
-    catalogue::{MAIN, Mark, Wanted},
+    catalogue::{Catalogue, MAIN, Mark, Wanted},
 };
 use purlin_core::{NodeName, Outcome};
 use purlin_handler::ClusterHost;
@@ -58,6 +58,9 @@ pub(crate) async fn retire(
     let Some(catalogue) = node.service::<CoordinationCapability>().catalogue() else {
         return remove_from_all(node, name).await;
     };
+    if let Some(why) = Box::pin(unmovable_vote(node, catalogue, name)).await {
+        return Err((ManageError::Refused(why), Outcome::NotDone));
+    }
     // Without a majority of `main` no planner works, and the removal reports that itself.
     let is_marked = catalogue.mark(name, Mark::Removal, REMOVAL_MARK_FOR).await.is_ok();
     let removal = async {
@@ -79,6 +82,27 @@ pub(crate) async fn retire(
         drop(catalogue.mark(name, Mark::Removal, REMOVAL_MARK_FOR).await);
     }
     result
+}
+
+/// Explains why the running node `name` must stay, if a user's group needs a vote that the removal cannot move. That group
+/// is not open, or runs only on nodes without the HTTP API.
+async fn unmovable_vote(
+    node: &ClusterHost,
+    catalogue: &Catalogue,
+    name: &NodeName,
+) -> Option<String> {
+    node.cluster().view().get(name).filter(|it| it.is_reachable())?;
+    let (survey, movable) = tokio::join!(catalogue.complete_survey(), groups_of(node, name));
+    survey.replicas.get(name)?;
+    let mut groups = survey.majorities(&BTreeSet::new());
+    groups.retain(|it| it.group != MAIN && catalogue.owner(&it.group).is_none());
+    groups.retain(|it| it.has_voter(name) && movable.iter().all(|other| other.name != it.group));
+    let group = groups.iter().find(|it| it.tolerates(&[name.clone()].into()).is_none())?;
+    Some(format!(
+        "group {} would have no majority without {name}, and no node with the HTTP API has opened it: let your program \
+         open it, or change its members; to give it up, stop {name} and run `purlin forget {name}`",
+        group.group
+    ))
 }
 
 /// Lets the planner give the vote of `removed` in `group` to another node, if none could take it now. Without

@@ -40,6 +40,25 @@ async fn only_a_confirmed_request_ends_a_group_other_than_main() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removal_does_not_take_the_majority_of_a_group_that_no_program_has_opened() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = TestCluster::start_with_voters(3, 3, dir.path()).await;
+    let (raft, voters) = (cluster.node(2).raft().unwrap(), [cluster.node(2).id().name.clone()]);
+    let group = raft.group::<Coordination>("tenant/7", &voters.into()).await.unwrap();
+    eventually("the group has formed", async || group.leader()).await;
+    drop(group);
+    cluster.stop().await;
+
+    let cluster = TestCluster::start_with_voters(3, 3, dir.path()).await;
+    cluster.all_alive().await;
+    let request = cluster.http.post(format!("{}/v1/members/n3/retire", cluster.url(0)));
+    let reply = request.bearer_auth(TOKEN).send().await.unwrap();
+    let (status, text) = (reply.status().as_u16(), reply.text().await.unwrap());
+    assert!(status == 409 && text.contains("tenant/7"), "{status} {text}");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn voters_are_spread_over_zones_with_the_fewest_changes() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = TestCluster::start_with_voters(4, 3, dir.path()).await;
