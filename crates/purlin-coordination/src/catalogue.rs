@@ -8,7 +8,7 @@
 //! - `votes`: which of this node's votes are not restored, for readiness; `growth`: which it is about to get
 //! - `survey`: asks the members for their logs; `majority` and `recovery` draw pure conclusions from it
 //! - `marks`: nodes that are about to stop or are being removed; `settings`: what the autopilot wants
-//! - [`plan`]: where replicas belong; `autopilot`: moves them
+//! - [`plan`]: where replicas belong; `autopilot`: moves them; `moves`: lets a command wait for that
 //! - `global`: the global group of a federation
 //! - `digests`: compares the states of a group's members
 
@@ -21,6 +21,7 @@ mod growth;
 mod keeper;
 mod majority;
 mod marks;
+mod moves;
 pub mod plan;
 mod record;
 mod recovery;
@@ -55,6 +56,7 @@ pub use self::{
     global::{GLOBAL, GlobalGroup},
     majority::Majority,
     marks::{Mark, Marks},
+    moves::Unfinished,
     recovery::{Remedy, Step},
     settings::{Autopilot, Wanted},
     survey::Survey,
@@ -121,7 +123,7 @@ struct Inner {
     is_set_aside: AtomicBool,
     drain_intents: Arc<AtomicUsize>,
     openers: Mutex<Vec<votes::Opener>>,
-    shard_size: OnceLock<growth::ShardSize>,
+    shard_sizes: OnceLock<growth::ShardSizes>,
     /// What a recovered group applies first, by the name of its machine.
     raises: Mutex<BTreeMap<&'static str, founding::Raise>>,
     digests: Arc<Digests>,
@@ -177,7 +179,7 @@ impl Catalogue {
             is_set_aside: AtomicBool::new(false),
             drain_intents: Arc::default(),
             openers: Mutex::default(),
-            shard_size: OnceLock::new(),
+            shard_sizes: OnceLock::new(),
             raises: Mutex::default(),
             digests: Digests::serve(raft, host.rpc()?, scrub_every)?,
             global: OnceLock::new(),

@@ -138,7 +138,7 @@ impl Capability for ShardsCapability {
         });
         inner.serve_surveys()?;
         let (weak, sized) = (Arc::downgrade(&inner), Arc::downgrade(&inner));
-        catalogue.size_shards_with(move |group| sized.upgrade()?.wanted_size(group));
+        catalogue.size_shards_with(inner.is_host, move |group| sized.upgrade()?.wanted_size(group));
         catalogue
             .open_with(move |group| weak.upgrade().is_some_and(|inner| inner.will_open(group)));
         let task = tokio::spawn(run(Arc::clone(&inner))).abort_handle();

@@ -249,10 +249,10 @@ impl Inner {
         table.revision == 0 || table.has_group(group)
     }
 
-    /// Returns the number of voters that the shard `group` should have, if this node may be given a replica.
+    /// Returns the number of voters that the shard `group` should have.
     /// Returns `usize::MAX` until the table is known.
     pub(crate) fn wanted_size(&self, group: &str) -> Option<usize> {
-        (self.is_host && self.will_open(group)).then_some(())?;
+        self.will_open(group).then_some(())?;
         let table = self.table.borrow();
         let index = group.rsplit('.').next()?.parse().ok()?;
         let is_in = |it: &&Arc<Layout>| {

@@ -482,6 +482,30 @@ fn a_change_of_the_voters_of_main_ends_when_the_other_groups_have_followed() {
 }
 
 #[test]
+fn a_change_of_the_voters_of_main_does_not_succeed_while_a_group_cannot_follow() {
+    let mut cluster = filled(3);
+    wait_for(&cluster, 1, "raft members main --voters n1", 0, "");
+    wipe(&cluster, 3);
+    let path = cluster.dir().join("n3/purlin.toml");
+    fs::write(&path, fs::read_to_string(&path).unwrap() + "\n[tables]\nstore = \"embedded\"\n")
+        .unwrap();
+    cluster.start_node(3);
+    wait_until_ready(&cluster, 3);
+    wait_for(&cluster, 1, "raft members main --voters n1,n2,n3", 3, "group purlin.tables.default");
+}
+
+#[test]
+fn a_recovery_ends_when_the_running_nodes_have_their_copies() {
+    let mut cluster = filled(3);
+    assert_has_all_data(&cluster, 3);
+    [1, 2].into_iter().for_each(|node| wipe(&cluster, node));
+    [1, 2].into_iter().for_each(|node| cluster.start_node(node));
+    wait_for(&cluster, 3, "recover --yes-lose", 0, "");
+    wipe(&cluster, 3);
+    assert_has_all_data(&cluster, 1);
+}
+
+#[test]
 fn a_second_restore_of_one_backup_repeats_no_revision_or_position() {
     let cluster = filled(1);
     let file = cluster.sandbox.path("backup");

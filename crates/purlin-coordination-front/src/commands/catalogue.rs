@@ -88,9 +88,10 @@ Examples:
   purlin recover --lost n2,n3 --yes-lose
 
 Start every node that still has its disk first. Each group without a majority continues from its newest
-copy, and then grows to its former size as nodes are available. Writes that only the lost nodes had are
-lost. Never start a lost node with its old disk where it cannot reach the others. A group that was created just
-before the loss may show only during the recovery.
+copy, and then grows to its former size as nodes are available. The command waits up to a minute until the
+running nodes have their copies. Writes that only the lost nodes had are lost. Never start a lost node with its
+old disk where it cannot reach the others. A group that was created just before the loss may show only during
+the recovery.
 
 Exit code 0: no group needs a recovery now. 1: nothing was changed. 3: repeat the command.")]
 pub(super) struct RecoverArgs {
@@ -190,7 +191,7 @@ pub(super) async fn recover(
     let request = build!(RecoveryRequest { lost, yes_lose: args.yes_lose });
     if args.yes_lose && !output.is_json() {
         output.note(
-            "asking all members for their logs, and recovering; this takes at least a few seconds",
+            "asking all members for their logs, and recovering; groups work again after a few seconds, and are then copied to the running nodes",
         );
     }
     let recovery: RecoveryReport =
@@ -216,6 +217,9 @@ pub(super) async fn recover(
             Err(Failure::NotDone("no group can be recovered: follow the advice for each".to_owned()))
         }
         (_, false) => Err(Failure::NotDone("nothing was changed; pass --yes-lose to recover".to_owned())),
+        (_, true) if recovery.groups.iter().all(|it| it.done || it.action == "grow") => {
+            Err(Failure::Unknown("all groups work, but some still lack copies: repeat the command to wait for them".to_owned()))
+        }
         (_, true) => Err(Failure::Unknown(format!("{open} of {} may not be recovered: follow the advice for each, and repeat the command", count(all, "group")))),
     }
 }

@@ -13,7 +13,7 @@ use purlin_api::raft::{
 use purlin_cluster::swim::State as MemberState;
 use purlin_coordination::{
     CoordinationCapability,
-    catalogue::{Autopilot, Catalogue, GLOBAL, MAIN, Remedy, Step, Survey},
+    catalogue::{Autopilot, Catalogue, GLOBAL, MAIN, Remedy, Step, Survey, Unfinished},
 };
 use purlin_core::{Advice, NodeName, Outcome};
 use purlin_handler::{
@@ -32,6 +32,8 @@ const ROUNDS_MAX: u32 = 8;
 /// The rounds in which nodes write back the re-shards that a recovered `main` has missed.
 const WRITE_BACK_ROUNDS: u32 = 6;
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
+/// How long a recovery waits for the new copies of its groups.
+const GROWS_WITHIN: Duration = Duration::from_secs(60);
 /// Each node keeps the list in its copy of the catalogue.
 const AUTOPILOT_GROUPS_MAX: usize = 1_000;
 
@@ -241,7 +243,18 @@ async fn recover_all(
         survey = catalogue.complete_survey().await;
     }
     let global = global_report(&catalogue, &survey).await;
-    reports.into_values().chain(global).collect()
+    let growth = growth_report(&catalogue).await;
+    reports.into_values().chain(global).chain(growth).collect()
+}
+
+/// Waits until the running nodes have their copies. Reports a group that is still being copied.
+async fn growth_report(catalogue: &Catalogue) -> Option<RecoveredGroupReport> {
+    let deadline = tokio::time::Instant::now() + GROWS_WITHIN;
+    let Err(Unfinished::Moving(group)) = catalogue.wait_for_moves(None, deadline).await else {
+        return None;
+    };
+    let finding = "works, and is still being copied to its new voters: stop no node yet".to_owned();
+    Some(build!(RecoveredGroupReport { group, action: "grow".to_owned(), finding }))
 }
 
 /// Reports the global group if this cell reaches no majority of it. Decision 23 says why it is not recovered.

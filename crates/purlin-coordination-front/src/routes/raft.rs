@@ -19,7 +19,10 @@ use purlin_consensus::{
     ManageError, Raft,
     placement::{self, Members},
 };
-use purlin_coordination::{CoordinationCapability, catalogue::MAIN};
+use purlin_coordination::{
+    CoordinationCapability,
+    catalogue::{MAIN, Unfinished},
+};
 use purlin_core::{Advice, NodeName, Outcome};
 use purlin_handler::{
     Context, JsonObject, Module, Params, Problem,
@@ -27,6 +30,7 @@ use purlin_handler::{
 };
 use purlin_host::GroupMembers;
 use serde::de::DeserializeOwned;
+use tokio::time::Instant;
 
 use crate::{groups, removal};
 
@@ -92,28 +96,32 @@ async fn members(
     let done = !request.dry_run;
     if done {
         let Members { voters, learners } = &members;
-        let deadline = tokio::time::Instant::now() + MEMBERS_WITHIN;
+        let deadline = Instant::now() + MEMBERS_WITHIN;
         raft.set_members(&group, voters, learners, MEMBERS_WITHIN).await.map_err(manage_problem)?;
         let catalogue = context.host().service::<CoordinationCapability>().catalogue();
-        if let Some(catalogue) = catalogue.filter(|_| group == MAIN)
-            && let Some(moving) = catalogue.wait_for_followers(voters, deadline).await
-        {
-            let detail = format!(
-                "main has its new voters, but group {moving} is still moving: repeat to wait for it"
-            );
-            let problem = Problem::new(
-                StatusCode::GATEWAY_TIMEOUT,
-                "unknown",
-                "The outcome is unknown",
-                detail,
-            );
-            return Err(problem.with_outcome(Outcome::Unknown, &Advice::Retry));
+        if let Some(catalogue) = catalogue.filter(|_| group == MAIN) {
+            let followed = catalogue.wait_for_moves(Some(GroupMembers::Main), deadline).await;
+            followed.map_err(|it| unfinished_problem("main has its new voters", it))?;
         }
     }
     let names = members.voters.union(&members.learners);
     let zones = placement::zones(&context.host().cluster().view(), names);
     let members = Some(RaftMembersReport::new(group, &members, &zones, done));
     Ok(Json(RaftGroupsReport { members, ..groups::here(context.host()) }))
+}
+
+/// Reports a request that has `done` its own change, but whose effect on another group is missing.
+fn unfinished_problem(done: &str, unfinished: Unfinished) -> Problem {
+    let detail = match unfinished {
+        Unfinished::Moving(group) => {
+            format!("{done}, but group {group} is still moving: repeat to wait for it")
+        }
+        Unfinished::Stalled(group) => format!(
+            "{done}, but group {group} has not followed: check that each voter is up and runs that store"
+        ),
+    };
+    Problem::new(StatusCode::GATEWAY_TIMEOUT, "unknown", "The outcome is unknown", detail)
+        .with_outcome(Outcome::Unknown, &Advice::Retry)
 }
 
 /// Refuses a group whose members a planner would change back.
@@ -176,10 +184,19 @@ async fn retire(
     Path(node): Path<String>,
 ) -> Result<Json<RetireReport>, Problem> {
     let retired = removal::retire(context.host(), &node_name("node", &node)?).await;
-    retired.map(Json).map_err(|(error, outcome)| {
+    let report = retired.map_err(|(error, outcome)| {
         let advice = error.advice();
         manage_problem(error).with_outcome(outcome, &advice)
-    })
+    })?;
+    let catalogue = context.host().service::<CoordinationCapability>().catalogue();
+    // A stalled group stays small whether or not this node is removed.
+    if let Some(catalogue) = catalogue.filter(|_| report.remaining.is_empty())
+        && let Err(moving @ Unfinished::Moving(_)) =
+            catalogue.wait_for_moves(None, Instant::now() + MEMBERS_WITHIN).await
+    {
+        return Err(unfinished_problem(&format!("{node} has no votes"), moving));
+    }
+    Ok(Json(report))
 }
 
 /// Extracts a management request and the Raft handle that executes it.

@@ -2,28 +2,30 @@
 //!
 //! After a recovery or a removal, groups have too few voters. If a new node is ready at once,
 //! a script replaces the only node that has the data. A node that has been ready is not affected,
-//! unless the recovery has excluded its logs, or has brought back a group whose log it lacks. For the same reason,
-//! an operator's change of `main` waits for the groups that follow it.
+//! unless the recovery has excluded its logs, or has brought back a group whose log it lacks.
 
 use std::time::Duration;
 
-use purlin_consensus::node::Replica;
 use purlin_host::GroupMembers;
 use purlin_net::policy::Action;
 use tokio::time::Instant;
 
-use super::{Catalogue, MAIN, majority::newest, plan::Names, record::Record, votes::Opener};
+use super::{Catalogue, MAIN, record::Record, votes::Opener};
 
 /// A node stops waiting if none of its groups has been adding a member for this long. They may have no
 /// majority, or their moves may be switched off.
 const STALLED_AFTER: Duration = Duration::from_secs(30);
-/// A group that has not begun to follow `main` after this long lacks a majority, or a node that runs it.
-const FOLLOWS_WITHIN: Duration = Duration::from_secs(15);
-const SURVEY_PAUSE: Duration = Duration::from_millis(250);
 const CONFIRM_WITHIN: Duration = Duration::from_millis(300);
 
-/// Returns the number of voters that a shard should have, if this node can be one of them.
-pub(super) type ShardSize = Box<dyn Fn(&str) -> Option<usize> + Send + Sync>;
+/// What the shards tell the catalogue about their sizes.
+pub(super) struct ShardSizes {
+    /// Whether this node can be given replicas.
+    is_host: bool,
+    /// Returns the number of voters that a shard should have.
+    pub(super) wanted: Box<WantedSize>,
+}
+
+type WantedSize = dyn Fn(&str) -> Option<usize> + Send + Sync;
 
 /// The groups whose vote this node waits for, each with the position of its record, and the time of their
 /// last progress.
@@ -34,41 +36,12 @@ type Positions = Vec<(String, Option<(u32, u64)>)>;
 
 impl Catalogue {
     /// Registers the source of the shards' wanted sizes. Only the first call counts.
-    pub fn size_shards_with(&self, size: impl Fn(&str) -> Option<usize> + Send + Sync + 'static) {
-        self.0.shard_size.get_or_init(|| Box::new(size));
-    }
-
-    /// Waits until the groups of jobs, events and tables have `voters`, as `main` now has. Returns a group that
-    /// is still moving at `deadline`. Groups that cannot move do not count.
-    #[purlin_macros::compiled_once]
-    pub async fn wait_for_followers(&self, voters: &Names, deadline: Instant) -> Option<String> {
-        let (mut before, mut moved_at) = (0, Instant::now());
-        loop {
-            let survey = self.survey().await;
-            let groups = survey.groups();
-            let lasting =
-                newest(&groups[MAIN]).map(|(_, it)| it.learners.clone()).unwrap_or_default();
-            let has_voters = |it: &Replica| {
-                let mut sets =
-                    it.voters.iter().map(|set| Names::from_iter(set.iter().map(|it| it.0.clone())));
-                it.members_index.is_some() && sets.all(|set| set == *voters)
-            };
-            let followers =
-                groups.iter().filter(|(group, _)| self.owner(group) == Some(GroupMembers::Main));
-            let copies =
-                followers.filter_map(|(group, replicas)| Some((*group, newest(replicas)?.1)));
-            let behind = Vec::from_iter(copies.filter(|(_, it)| !has_voters(it)));
-            let is_copying =
-                behind.iter().any(|(_, it)| it.leads && !it.learners.is_subset(&lasting));
-            if std::mem::replace(&mut before, behind.len()) != behind.len() || is_copying {
-                moved_at = Instant::now();
-            }
-            let (group, _) = behind.first().filter(|_| moved_at.elapsed() < FOLLOWS_WITHIN)?;
-            if Instant::now() >= deadline {
-                return Some((*group).to_owned());
-            }
-            tokio::time::sleep(SURVEY_PAUSE).await;
-        }
+    pub fn size_shards_with(
+        &self,
+        is_host: bool,
+        wanted: impl Fn(&str) -> Option<usize> + Send + Sync + 'static,
+    ) {
+        self.0.shard_sizes.get_or_init(|| ShardSizes { is_host, wanted: Box::new(wanted) });
     }
 
     /// Lists the groups whose vote this node waits for. The records of `outdated` still list its lost log.
@@ -107,7 +80,8 @@ impl Catalogue {
                 main.votes && (raft.is_open(group) || openers.iter().any(|open| open(group)))
             }
             Some(GroupMembers::Balancer) => {
-                let size = self.0.shard_size.get().and_then(|size| size(group));
+                let sizes = self.0.shard_sizes.get().filter(|it| it.is_host);
+                let size = sizes.and_then(|it| (it.wanted)(group));
                 size.is_some_and(|size| record.voters.len() < size)
             }
             _ => is_growing(group) && raft.is_open(group),
