@@ -56,32 +56,70 @@ pub(crate) async fn retire(
     name: &NodeName,
 ) -> Result<RetireReport, (ManageError, Outcome)> {
     let Some(catalogue) = node.service::<CoordinationCapability>().catalogue() else {
-        return remove_from_all(node, name).await;
+        return remove_from_all(node, name, None).await;
     };
-    if let Some(why) = Box::pin(unmovable_vote(node, catalogue, name)).await {
+    let seems_down = node.cluster().view().get(name).is_none_or(|it| !it.is_reachable());
+    if !seems_down && let Some(why) = Box::pin(unmovable_vote(node, catalogue, name)).await {
         return Err((ManageError::Refused(why), Outcome::NotDone));
     }
     // Without a majority of `main` no planner works, and the removal reports that itself.
     let is_marked = catalogue.mark(name, Mark::Removal, REMOVAL_MARK_FOR).await.is_ok();
     let removal = async {
+        let mut has_moved = false;
         // Each removal of a gateway reaches a gateway, because only gateways run the group `purlin.cells`.
-        let has_moved = match catalogue.global() {
-            Some(global) => {
-                global.retire(name).await.map_err(|error| (error.clone(), error.outcome()))?
+        if let Some(global) = catalogue.global() {
+            if seems_down {
+                confirm_down(catalogue, name).await.map_err(|error| (error, Outcome::NotDone))?;
             }
-            None => false,
-        };
-        let removed = remove_from_all(node, name).await;
+            has_moved = global.retire(name).await.map_err(|it| (it.clone(), it.outcome()))?;
+        }
+        let removed = remove_from_all(node, name, seems_down.then_some(catalogue)).await;
         removed
             .map_err(|(error, outcome)| (error, if has_moved { Outcome::Unknown } else { outcome }))
     };
     let result = Box::pin(removal).await;
-    if is_marked && matches!(result, Err((_, Outcome::NotDone))) {
+    let is_cancelled = match &result {
+        // A mark that timed out may have been stored since.
+        Err((error, _)) if *error == not_down(name) => true,
+        Err((_, outcome)) => is_marked && *outcome == Outcome::NotDone,
+        Ok(_) => false,
+    };
+    if is_cancelled {
         drop(catalogue.unmark(name, Mark::Removal).await);
     } else if !is_marked && result.is_ok() {
         drop(catalogue.mark(name, Mark::Removal, REMOVAL_MARK_FOR).await);
     }
     result
+}
+
+/// Refuses if `name` replies, or if the leader of `main` stays connected to it. This node's view is not enough,
+/// because a node that is cut off lists all others as down.
+async fn confirm_down(catalogue: &Catalogue, name: &NodeName) -> Result<(), ManageError> {
+    let (deadline, main) = (Instant::now() + RETRY_FOR, || vec![MAIN.to_owned()]);
+    loop {
+        let (direct, others) = tokio::join!(
+            catalogue.survey_of(Some([name.clone()].into()), main()),
+            catalogue.survey_of(None, main())
+        );
+        let leaders = others.replicas.values().filter_map(|it| it.get(MAIN)).filter(|it| it.leads);
+        let mut voters = leaders.flat_map(|it| it.voters.iter().flatten());
+        let is_connected = voters.any(|(voter, _, is_current)| voter == name && *is_current);
+        let has_replied =
+            direct.replicas.contains_key(name) || direct.without_method.contains(name);
+        match (has_replied, is_connected) {
+            (false, false) => return Ok(()),
+            // The leader may notice a failure a little later than this node.
+            (false, true) if Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
+            _ => return Err(not_down(name)),
+        }
+    }
+}
+
+fn not_down(name: &NodeName) -> ManageError {
+    ManageError::Refused(format!(
+        "{name} is running, although this node has listed it as down: check the network, or remove it with \
+         `purlin drain {name} --remove`"
+    ))
 }
 
 /// Explains why the running node `name` must stay, if a user's group needs a vote that the removal cannot move. That group
@@ -91,7 +129,6 @@ async fn unmovable_vote(
     catalogue: &Catalogue,
     name: &NodeName,
 ) -> Option<String> {
-    node.cluster().view().get(name).filter(|it| it.is_reachable())?;
     let (survey, movable) = tokio::join!(catalogue.complete_survey(), groups_of(node, name));
     survey.replicas.get(name)?;
     let mut groups = survey.majorities(&BTreeSet::new());
@@ -151,9 +188,11 @@ impl UnavailableMembers {
     }
 }
 
+/// With `only_if_down`, each round first asks through that catalogue whether `name` is really down.
 async fn remove_from_all(
     node: &ClusterHost,
     name: &NodeName,
+    only_if_down: Option<&Catalogue>,
 ) -> Result<RetireReport, (ManageError, Outcome)> {
     let (mut report, mut outcome) = (RetireReport::default(), Outcome::NotDone);
     wait_for_suspects(node).await;
@@ -170,7 +209,11 @@ async fn remove_from_all(
             continue;
         }
         let (mut failure, mut has_changed, mut must_repeat) = (None, false, false);
-        for group in latest_groups(nodes, name) {
+        let groups = latest_groups(nodes, name);
+        if let Some(catalogue) = only_if_down.filter(|_| !groups.is_empty()) {
+            Box::pin(confirm_down(catalogue, name)).await.map_err(|error| (error, outcome))?;
+        }
+        for group in groups {
             let Some(leader) = group.leader.clone().filter(|_| group.role == "leader") else {
                 failure = Some(ManageError::NoQuorum(group.name));
                 continue;

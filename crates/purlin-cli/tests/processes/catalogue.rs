@@ -141,6 +141,24 @@ fn a_removal_waits_for_a_successor_that_is_restarting() {
 }
 
 #[test]
+fn a_node_that_was_cut_off_does_not_forget_a_running_voter_when_it_reaches_the_others_again() {
+    let cluster = Cluster::start(3);
+    [1, 2].into_iter().for_each(|node| cluster.signal(node, Signal::SIGSTOP));
+    cluster.wait_for_state(3, "n1", "down", TIMEOUT);
+    let token = cluster.dir().join("admin.token");
+    let mut removal = cluster.at(3, &["forget", "n1", "--token-file", token.to_str().unwrap()]);
+    let mut removal = removal.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut notes = BufReader::new(removal.stderr.take().unwrap()).lines();
+    assert!(notes.any(|line| line.unwrap().contains("removing n1")));
+    // The request reaches n3 while this command waits for a majority.
+    run(&cluster, 3, "kv get a");
+    [1, 2].into_iter().for_each(|node| cluster.signal(node, Signal::SIGCONT));
+    let ended = removal.wait_with_output().unwrap();
+    assert_eq!((ended.status.code(), &ended.stdout[..]), (Some(1), &b""[..]));
+    wait_for(&cluster, 3, "status", 0, "voters n1 n2 n3");
+}
+
+#[test]
 fn one_command_recovers_all_groups_and_no_fencing_token_repeats() {
     let mut cluster = filled(3);
     let token = |cluster: &Cluster| {
