@@ -3076,6 +3076,7 @@ class RecoveredGroupReport(TypedDict):
     #: `recover`: it continues from the copy on `node`. `empty`, `abandon`: no copy survives, and it starts empty.
     #: `none`: it cannot continue, and `finding` says what to do. `discard`:
     #: it works, and logs from before an earlier recovery are deleted. `wait`: `node` must open it first.
+    #: `grow`: it works, and is still being copied to its new voters.
     action: str
     #: Whether the action was performed.
     done: bool

@@ -273,7 +273,7 @@ fn report(step: &Step, survey: &Survey) -> RecoveredGroupReport {
     build!(RecoveredGroupReport { group, action, node, finding })
 }
 
-/// Refuses unless `lost` names each member that did not reply, and none that has a copy.
+/// Refuses unless `lost` names each member that did not reply, and none that is alive or has a copy.
 fn check_lost(
     node: &ClusterHost,
     survey: &Survey,
@@ -308,6 +308,15 @@ fn check_lost(
     let members = view.members.iter().filter(|it| may_have_copy(it.state) && !recovered.is_empty());
     let mut silent: BTreeSet<_> = members.map(|it| it.name()).chain(voters).collect();
     silent.retain(|it| !survey.replicas.contains_key(*it) && !survey.without_method.contains(*it));
+    // A member stays alive while any other reaches it, so its groups may still have a majority.
+    let is_alive =
+        |name: &&NodeName| view.get(name).is_some_and(|it| it.state == MemberState::Alive);
+    if let Some(name) = silent.iter().copied().find(is_alive) {
+        return refuse(format!(
+            "{name} does not reply to this node, but is listed as alive: check the network, and ask another node; \
+             if {name} has just failed, repeat in a few seconds"
+        ));
+    }
     if silent.iter().any(|it| !lost.contains(*it)) {
         let silent = list(silent);
         return refuse(format!(

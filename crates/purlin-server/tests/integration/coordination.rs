@@ -59,6 +59,27 @@ async fn a_removal_does_not_take_the_majority_of_a_group_that_no_program_has_ope
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovery_is_refused_while_another_member_reaches_the_lost_nodes() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = TestCluster::start_with_voters(4, 3, dir.path()).await;
+    cluster.all_alive().await;
+    for voter in [0, 1] {
+        let rule = purlin::net::FaultRule::partition(cluster.node(voter).id().name.clone());
+        cluster.node(2).transport().faults().add(rule).unwrap();
+    }
+    // On a busy machine, n3 can suspect them for a moment.
+    eventually("the recovery is refused", async || {
+        let request = cluster.http.post(format!("{}/v1/raft/recover-all", cluster.url(2)));
+        let body = json!({"lost": ["n1", "n2"], "yes_lose": false}).to_string();
+        let reply = request.bearer_auth(TOKEN).body(body).send().await.unwrap();
+        reply.text().await.unwrap().contains("is listed as alive").then_some(())
+    })
+    .await;
+    cluster.node(2).transport().faults().clear();
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn voters_are_spread_over_zones_with_the_fewest_changes() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = TestCluster::start_with_voters(4, 3, dir.path()).await;
