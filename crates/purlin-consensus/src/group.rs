@@ -46,7 +46,7 @@ use crate::{
 pub use crate::engine::Role;
 use commands::ATTEMPT_MAX;
 pub(crate) use commands::{BACKOFF, PROPOSE, ProposeReply, TURN};
-pub(crate) use peers::{DISK_SPACE, PROBE_TIMEOUT, SUPPORTED};
+pub(crate) use peers::{ELIGIBLE, PROBE_TIMEOUT, SUPPORTED};
 use reads::LONG_POLL_MAX;
 pub(crate) use reads::{QUERY, QueryMode, READ_INDEX, ReadIndexReply};
 pub(crate) use recoveries::Recoveries;
@@ -156,6 +156,8 @@ pub(crate) struct GroupState {
     majority_check: tokio::sync::Mutex<Option<(Instant, bool)>>,
     /// Whether the last leader that replied has a member with this node's name.
     pub(crate) is_listed: AtomicBool,
+    /// Whether this node's configuration lets it only use the group.
+    pub(crate) declines_vote: AtomicBool,
     recoveries: Recoveries,
     unaffected: Mutex<Option<recoveries::Unaffected>>,
 }
@@ -192,6 +194,7 @@ impl GroupState {
             membership_checked_at: Mutex::new(None),
             majority_check: tokio::sync::Mutex::new(None),
             is_listed: false.into(),
+            declines_vote: false.into(),
             recoveries,
             unaffected: Mutex::new(None),
         }

@@ -6,7 +6,8 @@
 //! `recovery` restore a group, and `ending` deletes it. `quiet` stops the heartbeats of idle
 //! groups. `founding` reports which founding of a group a log belongs to. `damage` opens and
 //! replaces a group's snapshot or file of rows, and `damaged_log` its log. `placed` serves the groups
-//! whose members a balancer chooses. `replicas` serves the catalogue of groups.
+//! whose members a balancer chooses. `replicas` serves the catalogue of groups. `pauses` checks for
+//! a recovery when the node resumes.
 
 mod admission;
 mod config;
@@ -18,6 +19,7 @@ mod founding;
 mod inbox;
 mod leaving;
 mod management;
+mod pauses;
 mod placed;
 mod quiet;
 mod recovery;
@@ -47,7 +49,7 @@ use crate::{
     election_backoff::ElectionBackoff,
     engine::{Engine, EngineDependencies, Snapshots, wire},
     group::{
-        DISK_SPACE, Group, GroupState, GroupStatus, PROPOSE, QUERY, READ_INDEX, Recoveries, Role,
+        ELIGIBLE, Group, GroupState, GroupStatus, PROPOSE, QUERY, READ_INDEX, Recoveries, Role,
         SUPPORTED, TURN,
     },
     hosted::Hosted,
@@ -64,6 +66,7 @@ use ending::Tombstone;
 pub use error::{GroupError, ManageError, StartError};
 use inbox::{Inbox, RequestKind};
 use management::{MANAGE, TransferOnDrain, into_result};
+use pauses::Pauses;
 pub use recovery::Recovery;
 use reopen::{ReopenMode, ReopenTask};
 #[doc(hidden)]
@@ -126,6 +129,7 @@ struct Inner {
     opening: tokio::sync::Mutex<()>,
     registrar: OnceLock<Box<dyn Registrar>>,
     recoveries: Recoveries,
+    pauses: Arc<Mutex<Pauses>>,
     /// The groups that have no engine here, because their snapshot is damaged and cannot be replaced yet.
     unusable: Mutex<BTreeSet<u64>>,
     /// The first unreadable entry of each log that had one when its group was last opened.
@@ -234,6 +238,7 @@ impl Raft {
         let inner = Arc::new(Inner {
             me: cluster.node().name.clone(),
             recoveries: Recoveries::new(clock.wall().as_millis()),
+            pauses: Pauses::new(clock.continuous()),
             config,
             rows,
             cluster,
@@ -266,7 +271,7 @@ impl Raft {
             (RequestKind::Index, READ_INDEX),
             (RequestKind::Query, QUERY),
             (RequestKind::Supported, SUPPORTED),
-            (RequestKind::DiskSpace, DISK_SPACE),
+            (RequestKind::Eligible, ELIGIBLE),
             (RequestKind::Identity, wire::IDENTIFY),
             (RequestKind::Invite, wire::INVITE),
             (RequestKind::Epoch, wire::EPOCH),

@@ -77,6 +77,9 @@ impl Inner {
                     }
                     match open(&self.raft, &name, &shard.voters, joins).await {
                         Ok(()) | Err(GroupError::Ended(_)) => {
+                            if !self.is_host {
+                                self.raft.decline_vote(&name);
+                            }
                             self.raft.set_contacts(&name, &shard.nodes().cloned().collect());
                             opened.insert(name, shard.clone());
                         }

@@ -24,6 +24,8 @@ const SURVEY: Method<u64, Vec<u8>> = Method::new(METHOD);
 const REPLY_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The longest time until a node that did not reply is asked again. It may run an older release.
 const ASK_AGAIN_MAX: Duration = Duration::from_secs(60);
+/// The same for a node that has replied, and could take no replica. A recovery may be waiting for it.
+const ASK_UNABLE_AGAIN_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Report {
@@ -213,8 +215,9 @@ impl Inner {
                 // The pause doubles, because it is as long as the node had been missing.
                 let missing =
                     it.missing_since.map(|since| it.asked_at.saturating_duration_since(since));
+                let max = if it.reply.is_some() { ASK_UNABLE_AGAIN_MAX } else { ASK_AGAIN_MAX };
                 it.reply.is_none_or(|(_, takes_replicas)| !takes_replicas)
-                    && it.asked_at.elapsed() >= missing.unwrap_or(ASK_AGAIN_MAX).min(ASK_AGAIN_MAX)
+                    && it.asked_at.elapsed() >= missing.unwrap_or(max).min(max)
             }
             _ => true,
         };

@@ -50,12 +50,12 @@ pub(crate) struct MemberLogs {
     /// The index of the entry that set the members. `None` until that entry is committed.
     pub(crate) index: Option<u64>,
     /// One set of voters, or two while they change. Each voter has its name, the number of its log,
-    /// and whether that log is nearly current. Only a leader tracks the progress of logs.
+    /// and whether this member has a working link to it. On a leader, that log must also be nearly current.
     pub(crate) voters: Vec<Vec<(NodeName, u64, bool)>>,
 }
 
 impl Engine {
-    /// Returns the members. A connected log that lacks at most `lag_max` entries counts as current.
+    /// Returns the members. A log that lacks at most `lag_max` entries counts as current.
     pub(crate) fn member_logs(&self, lag_max: u64) -> MemberLogs {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -63,10 +63,11 @@ impl Engine {
         let voter = |log: &u64| {
             let matched = metrics.replication.as_ref().and_then(|it| *it.get(log)?);
             let name = stored.membership().get_node(log)?.0.clone();
+            let is_current = metrics.replication.is_none()
+                || matched.is_some_and(|id| id.index + lag_max >= last);
             // The log of an idle group stays complete after its link to the leader has failed.
-            let is_current = matched.is_some_and(|id| id.index + lag_max >= last)
-                && self.0.rpc.peer(&name).is_ok_and(|peer| !peer.is_down());
-            Some((name, *log, is_current || *log == self.0.id))
+            let is_linked = self.0.rpc.peer(&name).is_ok_and(|peer| !peer.is_down());
+            Some((name, *log, (is_current && is_linked) || *log == self.0.id))
         };
         let sets = stored.membership().get_joint_config().iter();
         let is_committed = metrics.committed_membership_config == *stored;

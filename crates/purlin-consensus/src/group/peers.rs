@@ -22,8 +22,8 @@ pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Timeout for asking a node whether it can be a member. A late node is replaced as a voter.
 const ELIGIBILITY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Asks a node that uses the group whether its disk has free space.
-pub(crate) const DISK_SPACE: Method<(), ()> = Method::new("raft.room");
+/// Asks a node that uses the group whether it can take a vote. Release 0.1.2 checks only its disk.
+pub(crate) const ELIGIBLE: Method<(), ()> = Method::new("raft.room");
 
 /// Asks a member for the highest machine version that it supports.
 pub(crate) const SUPPORTED: Method<(), ()> = Method::new("raft.supported");
@@ -196,13 +196,17 @@ impl GroupState {
         self.engine().is_some_and(|engine| engine.is_excluded())
     }
 
-    /// Whether the node `name` confirms in time that it uses the group, has free disk space, and has no
-    /// excluded log of the group.
+    /// Whether this node may be chosen as a new voter, if it has disk space.
+    pub(crate) fn accepts_vote(&self) -> bool {
+        !self.declines_vote.load(Ordering::Relaxed) && !self.is_excluded()
+    }
+
+    /// Whether the node `name` confirms in time that it uses the group, has free disk space, and accepts a vote.
     pub(crate) async fn is_eligible(&self, name: &NodeName, within: Duration) -> bool {
         if *name == self.me {
-            return self.disk_space.has_space() && !self.is_excluded();
+            return self.disk_space.has_space() && self.accepts_vote();
         }
-        let reply = self.call(DISK_SPACE, name, Instant::now() + within, &[]).await;
+        let reply = self.call(ELIGIBLE, name, Instant::now() + within, &[]).await;
         reply.is_ok_and(|reply| postcard::from_bytes(&reply).unwrap_or(false))
     }
 

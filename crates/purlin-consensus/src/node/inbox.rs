@@ -28,7 +28,7 @@ pub(super) enum RequestKind {
     Index,
     Query,
     Supported,
-    DiskSpace,
+    Eligible,
     Identity,
     Invite,
     Epoch,
@@ -73,10 +73,9 @@ impl RawHandler for Inbox {
         if let (RequestKind::Ended, Some(inner)) = (self.kind, &inner) {
             return ending::on_ended(Raft(Arc::clone(inner)), head.group, request, body);
         }
-        if let (RequestKind::DiskSpace, Some(inner), Some(group)) =
-            (self.kind, &inner, &group_state)
+        if let (RequestKind::Eligible, Some(inner), Some(group)) = (self.kind, &inner, &group_state)
         {
-            let is_eligible = Raft(Arc::clone(inner)).has_disk_space() && !group.is_excluded();
+            let is_eligible = Raft(Arc::clone(inner)).has_disk_space() && group.accepts_vote();
             if let Some(responder) = request.responder.take() {
                 // Sending fails only if the caller is no longer waiting.
                 drop(responder.reply(|into| into.encode(&is_eligible)));
@@ -99,6 +98,11 @@ impl RawHandler for Inbox {
             return refuse_outdated(&engine, request, is_command, &rejection);
         }
         match self.kind {
+            RequestKind::Member(_)
+                if inner.as_ref().is_some_and(|it| it.is_resuming(head.group)) =>
+            {
+                reject(&mut request, "this member is resuming from a pause".to_owned());
+            }
             RequestKind::Member(kind) => engine.receive(kind, body, request),
             RequestKind::Propose => {
                 let body = body.to_vec();
@@ -147,7 +151,7 @@ impl RawHandler for Inbox {
                 Ok(log) => engine.serve(request, async move |engine| engine.identity(log)),
                 Err(error) => reject(&mut request, error.to_string()),
             },
-            RequestKind::Invite | RequestKind::Ended | RequestKind::DiskSpace => {}
+            RequestKind::Invite | RequestKind::Ended | RequestKind::Eligible => {}
             RequestKind::Epoch => match engine.on_epoch(body) {
                 Ok(()) => engine.serve(request, async |_| ()),
                 Err(error) => reject(&mut request, error.to_string()),

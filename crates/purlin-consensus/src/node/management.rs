@@ -167,7 +167,7 @@ pub(super) async fn execute(
                 for new in planned {
                     if !group_state.is_eligible(&new, TARGET_REPLY_TIMEOUT).await {
                         return ManageReply::Refused(format!(
-                            "{new} has a full disk or an excluded log, did not reply or has not opened the group"
+                            "{new} has a full disk or an excluded log, did not reply or does not run the group"
                         ));
                     }
                 }

@@ -3,8 +3,13 @@
 //! The caller must never open such a group as a founder once it has formed, because these methods
 //! delete logs without a trace.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
+use purlin_cluster::swim::State;
 use purlin_core::NodeName;
 use purlin_store::SharedLog;
 use tokio::time::Instant;
@@ -58,6 +63,25 @@ impl Raft {
             group.set_leader_hint(None);
         }
         group.contacts.lock().clone_from(contacts);
+    }
+
+    /// Keeps planners and removals from giving this node a vote in the open group `name`.
+    pub fn decline_vote(&self, name: &str) {
+        if let Ok(group) = self.group_state(name) {
+            group.declines_vote.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether this node misses at least half of the nodes of such a group.
+    #[must_use]
+    pub fn misses_placed_majority(&self) -> bool {
+        let view = self.0.cluster.view();
+        let is_alive = |node: &&NodeName| view.get(node).is_some_and(|it| it.state == State::Alive);
+        let lacks_majority =
+            |nodes: &BTreeSet<NodeName>| nodes.iter().filter(is_alive).count() * 2 <= nodes.len();
+        self.0.groups.read().values().map(|it| &it.group_state).any(|group| {
+            group.name.starts_with(Self::PLACED_PREFIX) && lacks_majority(&group.contacts.lock())
+        })
     }
 
     /// Whether this node has a log of the open group `name`.

@@ -43,7 +43,10 @@ pub(super) fn start(inner: &Arc<Inner>) -> Result<(), ServeError> {
     // Three node heartbeats fit into a timeout. The default interval is 125 ms, so that
     // the node's other periodic tasks share the wake-up.
     let beat = inner.config.timing.election_max * 5 / 16;
-    tokio::spawn(every(beat, Arc::downgrade(inner), async |inner| inner.send_heartbeats()));
+    tokio::spawn(every(beat, Arc::downgrade(inner), async |inner| {
+        inner.detect_pause();
+        inner.send_heartbeats();
+    }));
     // Rounded up to whole node heartbeats, so that the check needs no wake-up of its own.
     let idle_check = beat.mul_f64((heartbeat * HEARTBEATS).div_duration_f64(beat).ceil());
     tokio::spawn(every(idle_check, Arc::downgrade(inner), async |inner| inner.offer_quiet().await));
@@ -61,7 +64,7 @@ async fn every(pause: Duration, owner: Weak<Inner>, what: impl AsyncFn(&Inner)) 
 
 impl Inner {
     /// Filters and maps this node's engines with `pick`.
-    fn engines<T>(&self, pick: impl Fn(&Engine) -> Option<T>) -> Vec<T> {
+    pub(super) fn engines<T>(&self, pick: impl Fn(&Engine) -> Option<T>) -> Vec<T> {
         let groups = self.groups.read();
         groups.values().filter_map(|running| pick(&running.group_state.engine()?)).collect()
     }

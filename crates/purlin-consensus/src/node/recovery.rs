@@ -187,8 +187,14 @@ impl Raft {
             into_result(name, ManageReply::from(error))?;
         }
         let leads = async {
-            while engine.status().role != Role::Leader {
-                tokio::time::sleep(Duration::from_millis(20)).await;
+            loop {
+                match engine.status().role {
+                    Role::Leader => return,
+                    // After its failed elections, the member would back off for seconds.
+                    Role::Follower => engine.campaign().await,
+                    _ => {}
+                }
+                tokio::time::sleep(self.0.config.timing.heartbeat).await;
             }
         };
         if tokio::time::timeout(LEAD_TIMEOUT, leads).await.is_err() {

@@ -76,8 +76,8 @@ pub struct Replica {
     pub last: Option<(u64, u64)>,
     /// The index of the entry that set the members. `None` until that entry is committed.
     pub members_index: Option<u64>,
-    /// One set of voters, or two while they change. Each has its node and its log. On the leader, the
-    /// flag says whether that log is caught up.
+    /// One set of voters, or two while they change. Each has its node and its log. The flag says
+    /// whether the link to that node works and, on the leader, whether that log is caught up.
     pub voters: Vec<Vec<(NodeName, u64, bool)>>,
     /// The members that do not vote.
     pub learners: BTreeSet<NodeName>,

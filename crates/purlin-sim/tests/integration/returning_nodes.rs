@@ -2,11 +2,16 @@
 //!
 //! These tests need several complete nodes.
 
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
+};
+
 use purlin::{
     Node,
     tables::{Definition, Json},
 };
-use purlin_sim::{World, secs};
+use purlin_sim::{World, ms, secs};
 
 use crate::catalogue::{NAMES, catalogue, names, recover, with_spares};
 
@@ -51,4 +56,42 @@ fn a_log_that_a_recovery_has_excluded_gets_no_vote() {
     };
     let refusal = world.on("c", add).unwrap().unwrap_err().to_string();
     assert!(refusal.contains("purlin recover"), "{refusal}");
+}
+
+#[test]
+fn frozen_voters_that_resume_after_a_recovery_acknowledge_no_write() {
+    for leader in NAMES {
+        let mut world = with_spares(&[]);
+        let lead = async move |node: Node| {
+            node.raft().unwrap().transfer("main", &leader.parse().unwrap(), secs(5)).await
+        };
+        world.on("a", lead).unwrap().unwrap();
+        world.pause("a", secs(30)).pause("b", secs(30));
+        world.run_for(secs(10)).unwrap().on("c", recover).unwrap();
+        let lost = Arc::new(AtomicUsize::new(0));
+        for name in ["a", "b"] {
+            // The frozen nodes reach each other first.
+            world.delay_between("c", name, ms(250), ms(0));
+            let lost = Arc::clone(&lost);
+            world.spawn(name, async move |node: Node| {
+                loop {
+                    // The recovered group counts its revisions from the time.
+                    let written = node.kv().unwrap().put("k", "").await;
+                    let is_lost = written.is_ok_and(|it| it.revision < 1 << 40);
+                    lost.fetch_add(is_lost.into(), Ordering::Relaxed);
+                    tokio::time::sleep(ms(20)).await;
+                }
+            });
+        }
+        world.run_for(secs(25)).unwrap();
+        assert_eq!(lost.load(Ordering::Relaxed), 0, "{leader} was the leader");
+    }
+}
+
+#[test]
+fn frozen_voters_that_resume_work_without_a_voter_that_is_down() {
+    let mut world = with_spares(&[]);
+    world.crash("c").pause("a", secs(30)).pause("b", secs(30)).run_for(secs(31)).unwrap();
+    let put = async |node: Node| node.kv().unwrap().put("k", "").await.map(drop);
+    world.on("a", put).unwrap().unwrap();
 }
