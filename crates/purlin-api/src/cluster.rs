@@ -123,6 +123,10 @@ endpoints! {
             /// A member's name
             node: Segment,
         },
+        query: {
+            /// Refuse if the member is running
+            if_down: bool,
+        },
         response: 200 Json<RetireReport>,
         errors: [errors::GROUP],
     }

@@ -334,7 +334,7 @@ fn add_report(total: &mut RestoreReport, report: RestoreReport) {
     total.failed.extend(report.failed);
 }
 
-fn is_unknown_parameter(failure: &Failure) -> bool {
+pub(crate) fn is_unknown_parameter(failure: &Failure) -> bool {
     failure.text().is_some_and(|text| text.contains("unknown query parameter"))
 }
 

@@ -119,7 +119,7 @@ async fn remove<'a>(
         let is_objection = |it: &Failure| can_force(it) && it.word() != NEEDS_MAJORITY;
         checked.err().filter(is_objection).map_or(Ok(()), Err)?;
     }
-    let voters = forget::retire(&survivor, members, name, output).await?;
+    let voters = forget::retire(&survivor, members, name, forget::Target::Running, output).await?;
     let drained = drain_member(&survivor, target, address, args, output).await;
     let drained = drained.map_err(|failure| forget::incomplete(name, &failure))?;
     forget::unlist(&survivor, name, output).await?;

@@ -9,13 +9,20 @@ use purlin_api::cluster::{self, ForgottenReport, RetireReport};
 use purlin_command::{Client, CommandResult, Failure, Output, members::Members};
 use serde_json::json;
 
-use crate::args::ForgetArgs;
+use crate::{args::ForgetArgs, backup::is_unknown_parameter};
 
 /// How long a node may take to change its groups. New voters may need snapshots first.
 const RETIRE_WITHIN: Duration = Duration::from_secs(600);
 
 /// The new voters of each changed group.
 pub(crate) type VotersByGroup = BTreeMap<String, Vec<String>>;
+
+/// The state in which a command expects the member that it removes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Target {
+    Running,
+    Down,
+}
 
 pub(crate) async fn forget(
     client: &Client,
@@ -33,7 +40,7 @@ pub(crate) async fn forget(
         return Err(Failure::Refused { code: "not_down".to_owned(), text });
     }
     // A voter that has been down for long is no longer listed, but it still has its vote.
-    let voters = retire(client, &members, name, output).await?;
+    let voters = retire(client, &members, name, Target::Down, output).await?;
     if member.is_none() && voters.is_empty() {
         return Err(members.no_such_member(name));
     }
@@ -51,6 +58,7 @@ pub(crate) async fn retire(
     client: &Client,
     members: &Members,
     name: &str,
+    target: Target,
     output: &mut Output,
 ) -> Result<VotersByGroup, Failure> {
     if !output.is_json() {
@@ -58,11 +66,10 @@ pub(crate) async fn retire(
     }
     let (mut node, mut contacted, mut voters) = (client.clone(), BTreeSet::new(), BTreeMap::new());
     let failure = loop {
-        let report: RetireReport =
-            match node.call_within(cluster::Retire::new(name), (), RETIRE_WITHIN).await {
-                Ok(report) => report,
-                Err(failure) => break failure,
-            };
+        let report = match retire_on(&node, name, target).await {
+            Ok(report) => report,
+            Err(failure) => break failure,
+        };
         print_voters(&report.voters, output)?;
         voters.extend(report.voters);
         let Some((group, leader)) = report.remaining.into_iter().next() else { return Ok(voters) };
@@ -76,6 +83,17 @@ pub(crate) async fn retire(
         }
     };
     Err(if voters.is_empty() { failure } else { incomplete(name, &failure) })
+}
+
+async fn retire_on(node: &Client, name: &str, target: Target) -> Result<RetireReport, Failure> {
+    let request = cluster::Retire::new(name).if_down((target == Target::Down).then_some(true));
+    match node.call_within(request, (), RETIRE_WITHIN).await {
+        // The node runs an earlier release.
+        Err(failure) if is_unknown_parameter(&failure) => {
+            node.call_within(cluster::Retire::new(name), (), RETIRE_WITHIN).await
+        }
+        result => result,
+    }
 }
 
 /// Removes the retired member `name` from all member lists.

@@ -24,15 +24,17 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The maximum number of groups that one check asks to confirm their leader.
 const GROUPS_ASKED_MAX: usize = 32;
 
-/// Returns alarms for groups without a majority or a leader, and for voters that are down.
+/// Returns alarms for groups without a majority or a leader, for voters that are down, and for unfinished
+/// changes of members.
 pub async fn group_alarms(node: &ClusterHost) -> Vec<AlarmReport> {
     let Some(raft) = node.service::<CoordinationCapability>().raft() else { return Vec::new() };
     let (statuses, voters) = (raft.statuses(), Box::pin(surveyed_voters(node, raft)).await);
-    let (mut alarms, lost) = tokio::join!(
+    let (mut alarms, lost, changes) = tokio::join!(
         alarms_of(node, raft, &statuses, voters),
-        Box::pin(lost_elsewhere(node, &statuses))
+        Box::pin(lost_elsewhere(node, &statuses)),
+        Box::pin(crate::changes::alarms(node, &statuses))
     );
-    alarms.extend(lost);
+    alarms.extend(lost.into_iter().chain(changes));
     alarms
 }
 
@@ -59,7 +61,7 @@ async fn lost_elsewhere(node: &ClusterHost, running: &[GroupStatus]) -> Vec<Alar
         return Vec::new();
     }
     let running = BTreeSet::from_iter(running.iter().map(|it| it.name.as_str()));
-    let (groups, mut lost) = (catalogue.users_groups(), BTreeMap::<_, Vec<_>>::new());
+    let (groups, mut lost) = (catalogue.groups_of(None), BTreeMap::<_, Vec<_>>::new());
     for (group, voters) in groups.iter().filter(|(it, _)| !running.contains(it.as_str())) {
         // The record of a group that no program opens any more keeps its forgotten voters.
         let is_down = |voter: &NodeName| view.get(voter).is_some_and(|it| !it.is_reachable());
@@ -85,15 +87,20 @@ pub async fn unready_reason(node: &ClusterHost) -> Option<String> {
     }
 }
 
+/// Whether this node cannot reach a member that is alive. That member may lead any group.
+#[must_use]
+pub fn has_failed_link(node: &ClusterHost) -> bool {
+    let view = node.cluster().view();
+    view.alive().any(|it| node.transport().peer(&it.id).is_some_and(|peer| peer.is_down()))
+}
+
 /// Whether this node misses a member, and gets no confirmation of a majority of `main` in `within`.
 pub async fn is_cut_off(node: &ClusterHost, within: Duration) -> bool {
     let Some(raft) = node.service::<CoordinationCapability>().raft() else { return false };
     let misses = || {
-        node.cluster()
-            .view()
-            .members
-            .iter()
-            .any(|it| matches!(it.state, State::Suspect | State::Down))
+        let view = node.cluster().view();
+        view.members.iter().any(|it| matches!(it.state, State::Suspect | State::Down))
+            || has_failed_link(node)
     };
     // A short check serves a refusal, which must stay cheap while all members are alive.
     (within >= CONFIRM_TIMEOUT || misses())
@@ -268,14 +275,14 @@ fn refused_writes(names: &[&str], keeps_coordination: bool) -> String {
 }
 
 /// Names the first of the groups in `names`, and counts the rest.
-fn groups_label(names: &[&str]) -> String {
+pub(crate) fn groups_label(names: &[&str]) -> String {
     match names {
         [name] => format!("group {name}"),
         _ => format!("group {} and {} more", names[0], names.len() - 1),
     }
 }
 
-fn cluster_alarm(code: &str, severity: Severity, text: String) -> AlarmReport {
+pub(crate) fn cluster_alarm(code: &str, severity: Severity, text: String) -> AlarmReport {
     AlarmReport { code: code.to_owned(), severity, text, node: None }
 }
 

@@ -92,7 +92,9 @@ fn replica(node: &NodeName, report: &RaftGroupReport) -> Replica {
     let voter = |name: &String| {
         let follower = report.followers.iter().find(|it| it.node == *name);
         let is_current = follower.is_some_and(|it| it.matched_index.is_some() && it.lag <= LAG_MAX);
-        Some((NodeName::recorded(name).ok()?, 0, is_current || name == node.as_str()))
+        // A follower does not report its links.
+        let is_assumed = report.role != "leader" || name == node.as_str();
+        Some((NodeName::recorded(name).ok()?, 0, is_current || is_assumed))
     };
     let voters = Vec::from_iter(report.voters.iter().filter_map(voter));
     Replica {

@@ -3,9 +3,11 @@
 //! `purlin-server` and the `purlin` binary include this crate, so a service does not depend on it.
 
 mod alarms;
+mod changes;
 #[cfg(feature = "commands")]
 mod commands;
 mod groups;
+mod liveness;
 mod problems;
 mod removal;
 mod reserved;
@@ -19,7 +21,7 @@ use purlin_handler::{Context, Group, Module, console_files};
 pub use self::commands::commands;
 #[doc(hidden)]
 pub use self::{
-    alarms::{foreign_logs, group_alarms, is_cut_off, unready_reason},
+    alarms::{foreign_logs, group_alarms, has_failed_link, is_cut_off, unready_reason},
     groups::{everywhere, register_rpc},
     problems::{coordinator, kv_problem, read_problem, request_problem},
     removal::groups_of,

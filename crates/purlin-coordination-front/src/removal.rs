@@ -20,7 +20,7 @@ use purlin_handler::ClusterHost;
 use purlin_host::GroupMembers;
 use tokio::time::{Instant, sleep};
 
-use crate::groups;
+use crate::{groups, liveness};
 
 /// How long a group may lack a leader, or keep failing, before the removal gives up.
 const RETRY_FOR: Duration = Duration::from_secs(15);
@@ -50,16 +50,19 @@ pub(crate) fn latest_groups(nodes: Vec<RaftNodeReport>, name: &NodeName) -> Vec<
 /// Removes `name` from every group that this node uses. An error comes with the outcome of the
 /// whole removal, which is unknown if any group may have changed.
 ///
-/// The removal is recorded first, so that no planner gives the node another replica.
+/// The removal is recorded first, so that no planner gives the node another replica. With
+/// `only_if_down`, or if this node lists `name` as down, it is refused while `name` runs.
 pub(crate) async fn retire(
     node: &ClusterHost,
     name: &NodeName,
+    only_if_down: bool,
 ) -> Result<RetireReport, (ManageError, Outcome)> {
     let Some(catalogue) = node.service::<CoordinationCapability>().catalogue() else {
-        return remove_from_all(node, name, None).await;
+        return remove_from_all(node, name, false).await;
     };
-    let seems_down = node.cluster().view().get(name).is_none_or(|it| !it.is_reachable());
-    if !seems_down && let Some(why) = Box::pin(unmovable_vote(node, catalogue, name)).await {
+    let only_if_down =
+        only_if_down || node.cluster().view().get(name).is_none_or(|it| !it.is_reachable());
+    if !only_if_down && let Some(why) = Box::pin(unmovable_vote(node, catalogue, name)).await {
         return Err((ManageError::Refused(why), Outcome::NotDone));
     }
     // Without a majority of `main` no planner works, and the removal reports that itself.
@@ -68,12 +71,12 @@ pub(crate) async fn retire(
         let mut has_moved = false;
         // Each removal of a gateway reaches a gateway, because only gateways run the group `purlin.cells`.
         if let Some(global) = catalogue.global() {
-            if seems_down {
-                confirm_down(catalogue, name).await.map_err(|error| (error, Outcome::NotDone))?;
+            if only_if_down {
+                confirm_down(node, name).await.map_err(|error| (error, Outcome::NotDone))?;
             }
             has_moved = global.retire(name).await.map_err(|it| (it.clone(), it.outcome()))?;
         }
-        let removed = remove_from_all(node, name, seems_down.then_some(catalogue)).await;
+        let removed = remove_from_all(node, name, only_if_down).await;
         removed
             .map_err(|(error, outcome)| (error, if has_moved { Outcome::Unknown } else { outcome }))
     };
@@ -92,24 +95,17 @@ pub(crate) async fn retire(
     result
 }
 
-/// Refuses if `name` replies, or if the leader of `main` stays connected to it. This node's view is not enough,
-/// because a node that is cut off lists all others as down.
-async fn confirm_down(catalogue: &Catalogue, name: &NodeName) -> Result<(), ManageError> {
-    let (deadline, main) = (Instant::now() + RETRY_FOR, || vec![MAIN.to_owned()]);
+/// Refuses if `name` replies, or if another member keeps reaching it.
+async fn confirm_down(node: &ClusterHost, name: &NodeName) -> Result<(), ManageError> {
+    let Some(catalogue) = node.service::<CoordinationCapability>().catalogue() else {
+        return Ok(());
+    };
+    let deadline = Instant::now() + liveness::NOTICED_WITHIN;
     loop {
-        let (direct, others) = tokio::join!(
-            catalogue.survey_of(Some([name.clone()].into()), main()),
-            catalogue.survey_of(None, main())
-        );
-        let leaders = others.replicas.values().filter_map(|it| it.get(MAIN)).filter(|it| it.leads);
-        let mut voters = leaders.flat_map(|it| it.voters.iter().flatten());
-        let is_connected = voters.any(|(voter, _, is_current)| voter == name && *is_current);
-        let has_replied =
-            direct.replicas.contains_key(name) || direct.without_method.contains(name);
-        match (has_replied, is_connected) {
+        let survey = catalogue.survey_of(None, vec![MAIN.to_owned()]).await;
+        match (survey.has_reply(name), liveness::is_reached_elsewhere(node, &survey, name)) {
             (false, false) => return Ok(()),
-            // The leader may notice a failure a little later than this node.
-            (false, true) if Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
+            (false, true) if Instant::now() < deadline => sleep(liveness::SURVEY_PAUSE).await,
             _ => return Err(not_down(name)),
         }
     }
@@ -188,11 +184,11 @@ impl UnavailableMembers {
     }
 }
 
-/// With `only_if_down`, each round first asks through that catalogue whether `name` is really down.
+/// With `only_if_down`, each round first asks whether `name` is really down.
 async fn remove_from_all(
     node: &ClusterHost,
     name: &NodeName,
-    only_if_down: Option<&Catalogue>,
+    only_if_down: bool,
 ) -> Result<RetireReport, (ManageError, Outcome)> {
     let (mut report, mut outcome) = (RetireReport::default(), Outcome::NotDone);
     wait_for_suspects(node).await;
@@ -210,8 +206,8 @@ async fn remove_from_all(
         }
         let (mut failure, mut has_changed, mut must_repeat) = (None, false, false);
         let groups = latest_groups(nodes, name);
-        if let Some(catalogue) = only_if_down.filter(|_| !groups.is_empty()) {
-            Box::pin(confirm_down(catalogue, name)).await.map_err(|error| (error, outcome))?;
+        if only_if_down && !groups.is_empty() {
+            Box::pin(confirm_down(node, name)).await.map_err(|error| (error, outcome))?;
         }
         for group in groups {
             let Some(leader) = group.leader.clone().filter(|_| group.role == "leader") else {

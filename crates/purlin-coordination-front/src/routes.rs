@@ -4,6 +4,7 @@ mod catalogue;
 mod kv;
 mod locks;
 mod raft;
+mod recovery;
 mod shards;
 
 use purlin_handler::Module;
@@ -13,5 +14,6 @@ pub(super) fn routes() -> Module {
         .merge(locks::routes())
         .merge(raft::routes())
         .merge(catalogue::routes())
+        .merge(recovery::routes())
         .merge(shards::routes())
 }

@@ -81,7 +81,8 @@ pub async fn check_majority(node: &ClusterHost) -> Result<(), Problem> {
     let Some(catalogue) = catalogue.filter(|_| is_serving && has_others) else { return Ok(()) };
     // A drain must work while `main` has no majority, and no hold can be made then.
     let marks = catalogue.known_marks(REPLY_TIMEOUT);
-    let (marks, (survey, mut stopping)) = tokio::join!(marks, Box::pin(survey(node, catalogue)));
+    let (marks, (survey, mut stopping)) =
+        tokio::join!(marks, Box::pin(survey(node, catalogue, me)));
     // A node of an earlier release without the HTTP API never reports its groups.
     let cannot_report = |it: &&NodeName| view.get(it).is_some_and(|it| it.meta.http_addr.is_none());
     let groups =
@@ -136,7 +137,7 @@ async fn check_once(
         .marks()
         .await
         .map_err(|error| not_safe(name, &format!("group main does not answer: {error}")))?;
-    let (survey, mut stopping) = Box::pin(survey(node, catalogue)).await;
+    let (survey, mut stopping) = Box::pin(survey(node, catalogue, name)).await;
     let groups = survey.majorities(&BTreeSet::new());
     if node.cluster().view().get(name).is_none() && !groups.iter().any(|it| it.has_voter(name)) {
         let detail = format!("{name} is no member and no voter: see `purlin members`");
@@ -178,13 +179,18 @@ fn held(marks: &Marks, revision: u64) -> impl Iterator<Item = NodeName> {
     earlier.map(|((node, _), _)| node.clone())
 }
 
-/// Returns the logs of the members, and the nodes that are draining or about to.
-async fn survey(node: &ClusterHost, catalogue: &Catalogue) -> (Survey, BTreeSet<NodeName>) {
+/// Returns the logs and links that a stop of `name` relies on, and the nodes that are draining or about to.
+async fn survey(
+    node: &ClusterHost,
+    catalogue: &Catalogue,
+    name: &NodeName,
+) -> (Survey, BTreeSet<NodeName>) {
     let (all, view) = (Selector::all(), node.cluster().view());
-    let (survey, intents) = tokio::join!(
+    let (mut survey, intents) = tokio::join!(
         groups::survey(node, catalogue),
         node.rpc().multi_call(&all, WILL_DRAIN, &(), REPLY_TIMEOUT)
     );
+    catalogue.test_links(&mut survey, name).await;
     let intents =
         intents.into_iter().filter(|(_, reply)| matches!(reply, Ok(true))).map(|(id, _)| id.name);
     let draining = view.members.iter().filter(|it| it.meta.draining).map(|it| it.name().clone());

@@ -82,6 +82,7 @@ impl Capability for CoordinationCapability {
         ("raft.speak", Grant::Coordination),
         ("raft.manage", Grant::Coordination),
         (catalogue::SURVEY_METHOD, Grant::Coordination),
+        (catalogue::LINKS_METHOD, Grant::Coordination),
         (catalogue::TOLERANCE_METHOD, Grant::Coordination),
         (catalogue::NEED_METHOD, Grant::Coordination),
         (catalogue::DIGEST_METHOD, Grant::Coordination),

@@ -7,6 +7,7 @@
 //! - `founding`: no group starts empty while a record of it exists
 //! - `votes`: which of this node's votes are not restored, for readiness; `growth`: which it is about to get
 //! - `survey`: asks the members for their logs; `majority` and `recovery` draw pure conclusions from it
+//! - `links`: tests the links that a stop relies on
 //! - `marks`: nodes that are about to stop or are being removed; `settings`: what the autopilot wants
 //! - [`plan`]: where replicas belong; `autopilot`: moves them; `moves`: lets a command wait for that
 //! - `global`: the global group of a federation
@@ -19,6 +20,7 @@ mod founding;
 mod global;
 mod growth;
 mod keeper;
+mod links;
 mod majority;
 mod marks;
 mod moves;
@@ -70,6 +72,7 @@ use crate::{
 pub(crate) use self::{
     digests::DIGEST_METHOD,
     global::{NEED_METHOD, TOLERANCE_METHOD},
+    links::LINKS_METHOD,
     settings::AUTOPILOT_KEY,
     survey::{RECOVER_METHOD, SURVEY_METHOD},
 };
@@ -188,6 +191,7 @@ impl Catalogue {
         }));
         raft.set_registrar(Box::new(founding::Hooks(Arc::downgrade(&catalogue.0))));
         catalogue.serve()?;
+        catalogue.serve_links()?;
         Ok(catalogue)
     }
 
@@ -232,11 +236,11 @@ impl Catalogue {
         self.0.raft.last_recovery().load(Ordering::Relaxed)
     }
 
-    /// Lists the users' groups in this node's copy, each with its voters.
+    /// Lists the groups of `owner` in this node's copy, each with its voters. Users' groups have no owner.
     #[must_use]
-    pub fn users_groups(&self) -> Vec<(String, plan::Names)> {
+    pub fn groups_of(&self, owner: Option<GroupMembers>) -> Vec<(String, plan::Names)> {
         let copy = self.copy();
-        let own = copy.groups.iter().filter(|(group, _)| self.owner(group).is_none());
+        let own = copy.groups.iter().filter(|(group, _)| self.owner(group) == owner);
         own.map(|(group, it)| (group.clone(), it.voters.keys().cloned().collect())).collect()
     }
 

@@ -276,7 +276,7 @@ pub struct RecoveredGroupReport {
     /// `recover`: it continues from the copy on `node`. `empty`, `abandon`: no copy survives, and it starts empty.
     /// `none`: it cannot continue, and `finding` says what to do. `discard`:
     /// it works, and logs from before an earlier recovery are deleted. `wait`: `node` must open it first.
-    /// `grow`: it works, and is still being copied to its new voters.
+    /// `grow`: it works, but lacks copies. `returned`: a node that was named as lost is back with its old logs.
     #[cfg_attr(feature = "openapi", schema(example = "recover"))]
     pub action: String,
     /// The node on which the group continues.

@@ -93,7 +93,7 @@ running nodes have their copies. Writes that only the lost nodes had are lost. N
 old disk where it cannot reach the others. A group that was created just before the loss may show only during
 the recovery.
 
-Exit code 0: no group needs a recovery now. 1: nothing was changed. 3: repeat the command.")]
+Exit code 0: no group needs a recovery now. 1: nothing was changed. 3: it is not complete; follow its advice.")]
 pub(super) struct RecoverArgs {
     /// The nodes that do not reply, and whose disks are gone for good
     #[arg(long, value_name = "NODE,...", value_delimiter = ',')]
@@ -217,6 +217,9 @@ pub(super) async fn recover(
             Err(Failure::NotDone("no group can be recovered: follow the advice for each".to_owned()))
         }
         (_, false) => Err(Failure::NotDone("nothing was changed; pass --yes-lose to recover".to_owned())),
+        (_, true) if recovery.groups.iter().any(|it| it.action == "returned") => {
+            Err(Failure::Unknown("a lost node has returned during the recovery: `purlin recover` shows what remains to be done".to_owned()))
+        }
         (_, true) if recovery.groups.iter().all(|it| it.done || it.action == "grow") => {
             Err(Failure::Unknown("all groups work, but some still lack copies: repeat the command to wait for them".to_owned()))
         }

@@ -182,8 +182,10 @@ async fn end(
 async fn retire(
     State(context): State<Context>,
     Path(node): Path<String>,
+    params: Params,
 ) -> Result<Json<RetireReport>, Problem> {
-    let retired = removal::retire(context.host(), &node_name("node", &node)?).await;
+    let only_if_down = params.flag("if_down")?.unwrap_or(false);
+    let retired = removal::retire(context.host(), &node_name("node", &node)?, only_if_down).await;
     let report = retired.map_err(|(error, outcome)| {
         let advice = error.advice();
         manage_problem(error).with_outcome(outcome, &advice)

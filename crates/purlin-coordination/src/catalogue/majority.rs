@@ -20,6 +20,8 @@ pub struct Majority {
     /// One set, or two while the voters change. A voter counts if it runs, votes with its present log,
     /// and is caught up as far as a leader knows.
     voters: Vec<Vec<(NodeName, bool)>>,
+    /// The pairs of members that both report that their link has failed.
+    failed_links: BTreeSet<[NodeName; 2]>,
     /// Whether any node runs the group. A user's program may open it only on demand.
     is_open: bool,
     /// The nodes whose log has entries, and the voters that did not reply.
@@ -32,6 +34,18 @@ pub(super) fn newest<'a>(
 ) -> Option<(&'a NodeName, &'a Replica)> {
     let usable = replicas.iter().filter(|(_, it)| it.last.is_some() && !it.is_excluded);
     usable.max_by_key(|(_, it)| (it.recoveries, it.leads, it.last)).map(|(node, it)| (*node, *it))
+}
+
+/// One side's report is not enough, because it may not have seen the other's restart yet.
+fn failed_links(replicas: &BTreeMap<&NodeName, &Replica>) -> BTreeSet<[NodeName; 2]> {
+    let misses = |node: &NodeName, other: &NodeName| {
+        let mut voters = replicas[node].voters.iter().flatten();
+        voters.any(|(voter, _, is_linked)| voter == other && !is_linked)
+    };
+    let pairs = replicas.keys().flat_map(|one| replicas.keys().map(move |other| [*one, *other]));
+    let failed =
+        pairs.filter(|[one, other]| one < other && misses(one, other) && misses(other, one));
+    failed.map(|pair| pair.map(NodeName::clone)).collect()
 }
 
 impl Survey {
@@ -78,18 +92,25 @@ impl Survey {
                 .filter(|it| !self.replicas.contains_key(*it));
             let copies = copies.map(|(node, _)| *node).chain(silent).cloned().collect();
             let has_leader = newest.is_some_and(|it| it.leads);
-            all.push(Majority { group: group.to_owned(), has_leader, voters, is_open, copies });
+            let (group, failed_links) = (group.to_owned(), failed_links(&replicas));
+            all.push(Majority { group, has_leader, voters, failed_links, is_open, copies });
         }
         all
+    }
+
+    /// Lists the recorded groups of which no node that replied has a log.
+    #[must_use]
+    pub fn groups_without_copy(&self) -> Vec<&str> {
+        let lacks_copy = |group: &&str| self.replicas.values().all(|it| !it.contains_key(*group));
+        self.records.keys().map(String::as_str).filter(lacks_copy).collect()
     }
 
     /// Explains why `node` must keep running, if it did not reply and may have the only copy of a group.
     #[must_use]
     pub fn needs_silent(&self, node: &NodeName) -> Option<String> {
-        let has_copy = |group: &str| self.replicas.values().any(|it| it.contains_key(group));
-        let mut records = self.records.iter().filter(|_| !self.replicas.contains_key(node));
-        let (group, _) =
-            records.find(|(group, it)| it.voters.contains_key(node) && !has_copy(group))?;
+        let mut groups = self.groups_without_copy().into_iter();
+        let is_silent = !self.replicas.contains_key(node);
+        let group = groups.find(|it| is_silent && self.records[*it].voters.contains_key(node))?;
         Some(format!(
             "{node} does not reply, and no node that replies has a copy of its group {group}"
         ))
@@ -113,9 +134,22 @@ impl Majority {
     /// remains even then.
     #[must_use]
     pub fn tolerates(&self, stopping: &BTreeSet<NodeName>) -> Option<usize> {
-        let spare =
-            |set: &Vec<(NodeName, bool)>| counted(set, stopping).checked_sub(set.len() / 2 + 1);
-        self.voters.iter().map(spare).min().flatten()
+        self.voters.iter().map(|set| self.spare(set, stopping)).min().flatten()
+    }
+
+    /// As [`Majority::tolerates`], for one set of voters.
+    fn spare(&self, set: &[(NodeName, bool)], stopping: &BTreeSet<NodeName>) -> Option<usize> {
+        let voters = counted(set, stopping);
+        let spare = voters.len().checked_sub(set.len() / 2 + 1)?;
+        let failed = self.failed_links_among(&voters);
+        let can_lead =
+            |voter: &&NodeName| failed.iter().filter(|it| it.contains(voter)).count() <= spare;
+        // Without one end of each failed link, the voters all reach each other.
+        voters.iter().any(can_lead).then(|| spare.saturating_sub(failed.len()))
+    }
+
+    fn failed_links_among(&self, voters: &[&NodeName]) -> Vec<&[NodeName; 2]> {
+        self.failed_links.iter().filter(|it| it.iter().all(|end| voters.contains(&end))).collect()
     }
 
     /// Whether the group has a majority with `node` and none without it, if `stopping` stop too.
@@ -139,11 +173,18 @@ impl Majority {
             return self.copies.contains(node).then_some(text);
         }
         let mut sets = self.voters.iter().filter(|_| self.has_voter(node));
-        let Some(set) = sets.find(|set| counted(set, &without) * 2 <= set.len()) else {
+        let Some(set) = sets.find(|set| self.spare(set, &without).is_none()) else {
             let text =
                 format!("group {group} has no leader, so its voters are not known to be caught up");
             return (self.has_voter(node) && self.is_open && !self.has_leader).then_some(text);
         };
+        let remaining = counted(set, &without);
+        if let Some([one, other]) = self.failed_links_among(&remaining).first() {
+            return Some(format!(
+                "without {node}, no voter of group {group} would reach a majority, so its writes would stop: \
+                 repair the link between {one} and {other}"
+            ));
+        }
         let missing = set
             .iter()
             .filter(|(voter, counts)| voter != node && (!counts || stopping.contains(voter)));
@@ -156,18 +197,24 @@ impl Majority {
             false if set.iter().all(|(voter, counts)| *counts || voter == node) => {
                 format!("wait until the hold or the drain of {missing} has ended")
             }
-            false => format!("bring back {missing} first"),
+            false => match self.failed_links.first() {
+                Some([one, other]) => format!("repair the link between {one} and {other}"),
+                None => format!("bring back {missing} first"),
+            },
         };
         Some(format!(
             "without {node}, group {group} would have {} of {} voters and needs {}, so its writes would \
              stop: {remedy}",
-            counted(set, &without),
+            remaining.len(),
             set.len(),
             set.len() / 2 + 1
         ))
     }
 }
 
-fn counted(set: &[(NodeName, bool)], stopping: &BTreeSet<NodeName>) -> usize {
-    set.iter().filter(|(voter, counts)| *counts && !stopping.contains(voter)).count()
+fn counted<'a>(set: &'a [(NodeName, bool)], stopping: &BTreeSet<NodeName>) -> Vec<&'a NodeName> {
+    set.iter()
+        .filter(|(voter, counts)| *counts && !stopping.contains(voter))
+        .map(|it| &it.0)
+        .collect()
 }

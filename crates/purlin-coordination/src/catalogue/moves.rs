@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{Catalogue, MAIN, Survey, majority::newest, plan::Names};
 
 /// The longest pause of the planners. The autopilot first watches a new node for 10 s.
-const STALLED_AFTER: Duration = Duration::from_secs(20);
+const PLANNER_PAUSE_MAX: Duration = Duration::from_secs(20);
 const SURVEY_PAUSE: Duration = Duration::from_millis(250);
 const READ_WITHIN: Duration = Duration::from_secs(1);
 
@@ -76,7 +76,7 @@ impl Catalogue {
             if std::mem::replace(&mut before, now) != before || is_copying {
                 moved_at = Instant::now();
             }
-            if moved_at.elapsed() >= STALLED_AFTER {
+            if moved_at.elapsed() >= PLANNER_PAUSE_MAX {
                 return Err(Unfinished::Stalled(group.to_owned()));
             }
             if Instant::now() >= deadline {

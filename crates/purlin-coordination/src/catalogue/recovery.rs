@@ -115,9 +115,7 @@ impl Survey {
         group: &str,
         replicas: &BTreeMap<&NodeName, &'a Replica>,
     ) -> Option<&'a BTreeSet<NodeName>> {
-        let is_lost = |node: &NodeName| {
-            !self.replicas.contains_key(node) && !self.without_method.contains(node)
-        };
+        let is_lost = |node: &NodeName| !self.has_reply(node);
         let mut founders = replicas.values().map(|it| &it.founders);
         founders
             .find(|it| it.iter().any(is_lost))

@@ -23,7 +23,7 @@ const SURVEY: Method<Vec<String>, Report> = Method::new(SURVEY_METHOD);
 /// See `Raft::recover_all`. The request also has the time of the recovery, and without groups it only
 /// announces that. The reply has the error of each group that was not recovered.
 const RECOVER: Method<(u64, RecoveryParts), Failures> = Method::new(RECOVER_METHOD);
-const SURVEY_WITHIN: Duration = Duration::from_secs(2);
+pub(super) const SURVEY_WITHIN: Duration = Duration::from_secs(2);
 const READ_WITHIN: Duration = Duration::from_secs(1);
 const RECOVER_WITHIN: Duration = Duration::from_secs(300);
 
@@ -53,6 +53,12 @@ impl Survey {
             groups.get(MAIN).is_some_and(|it| it.last.is_some())
         };
         self.has_copy || self.replicas.values().any(has_entries)
+    }
+
+    /// Whether `node` has replied, with or without its logs.
+    #[must_use]
+    pub fn has_reply(&self, node: &NodeName) -> bool {
+        self.replicas.contains_key(node) || self.without_method.contains(node)
     }
 
     /// Returns the log that `node` has of `group`, or `None` if it did not reply.
@@ -144,9 +150,10 @@ impl Catalogue {
         }
         let mut replicas = raft.stored_replicas(&groups);
         // A voter without disk space stops as soon as its reserved space is used, and a damaged one at its next bad page.
-        replicas
-            .iter_mut()
-            .for_each(|(group, it)| it.votes &= !it.is_damaged && !raft.lacks_space(group));
+        let has_space = raft.has_disk_space();
+        for (group, replica) in &mut replicas {
+            replica.votes &= has_space && !replica.is_damaged && !raft.lacks_space(group);
+        }
         // A history arrives in the first handshake, before its sender is a member.
         let history = self.0.rpc.transport().history();
         let has_history = history.borrow().as_ref().is_some_and(|it| it.is_of_main());

@@ -136,6 +136,20 @@ fn a_voter_that_is_far_behind_does_not_count() {
 }
 
 #[test]
+fn a_failed_link_between_followers_holds_only_the_leader() {
+    let missing = |number, other: usize| {
+        let mut replica = voter(number, 9);
+        replica.voters[0][other - 1].2 = false;
+        (number, replica)
+    };
+    let failed = survey(vec![(1, leader(1)), missing(2, 3), missing(3, 2)]);
+    assert_eq!([1, 2, 3].map(|it| needs(&failed, it, &[]).is_some()), [true, false, false]);
+    assert_eq!(failed.majorities(&nodes(&[]))[0].tolerates(&nodes(&[])), Some(0));
+    let restarted = survey(vec![(1, leader(1)), missing(2, 3), (3, voter(3, 9))]);
+    assert_eq!(needs(&restarted, 1, &[]), None);
+}
+
+#[test]
 fn both_sets_of_a_joint_change_need_a_majority() {
     let mut leads = leader(1);
     leads.voters.push([1, 2, 4].map(|it| (node(it), it, true)).into());

@@ -261,21 +261,6 @@ fn a_group_follows_the_voters_of_main_while_a_learner_of_main_is_down() {
 }
 
 #[test]
-fn a_follower_that_has_lost_its_link_to_the_leader_does_not_count_for_a_stop() {
-    let mut world = cluster(|node| node);
-    let leader = world.at("a", |node| node.raft().unwrap().status_of("main").unwrap().leader);
-    let leader = leader.flatten().unwrap();
-    let others = Vec::from_iter(NAMES.into_iter().filter(|it| *it != leader.as_str()));
-    let needs_third = async |node: Node| {
-        let main = catalogue(&node).survey().await.majorities(&BTreeSet::new()).remove(0);
-        main.needs(&node.id().name, &BTreeSet::new()).is_some()
-    };
-    assert!(!world.on(others[0], needs_third).unwrap());
-    world.cut_streams(leader.as_str(), others[1]).run_for(secs(20)).unwrap();
-    assert!(world.on(others[0], needs_third).unwrap());
-}
-
-#[test]
 fn a_new_group_forms_although_its_first_founder_loses_its_disk_after_asking_for_votes() {
     let mut world = World::builder(1).latency(ms(20), ms(20)).build();
     for name in NAMES {
@@ -312,6 +297,16 @@ pub(crate) fn recover_on(world: &mut World, survivor: &str, lost: [&str; 2]) {
     world.run_for(secs(10)).unwrap().on(survivor, recover).unwrap();
     lost.into_iter().for_each(|name| _ = world.restart(name).unwrap());
     world.run_for(secs(10)).unwrap();
+}
+
+#[test]
+fn a_recovery_does_not_wait_for_the_backoff_of_failed_elections() {
+    for lost in [["a", "b"], ["a", "c"], ["b", "c"]] {
+        let mut world = cluster(|node| node);
+        let began = world.crash(lost[0]).crash(lost[1]).run_for(secs(20)).unwrap().now();
+        world.on(&world.running()[0], recover).unwrap();
+        assert!(world.now() - began < secs(5), "{:?} of virtual time", world.now() - began);
+    }
 }
 
 #[test]

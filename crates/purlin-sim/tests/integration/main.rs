@@ -25,6 +25,7 @@ mod review_collection;
 mod review_faults;
 mod scenarios;
 mod shards;
+mod stops;
 mod supervised;
 mod tables;
 mod topics;
