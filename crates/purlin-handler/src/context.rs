@@ -6,12 +6,19 @@ use axum::http::Extensions;
 use parking_lot::Mutex;
 use purlin_core::WallTime;
 use purlin_endpoint::Declaration;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    ClusterHost, Problem, input::Query, limits::HandlerLimits, origins::WriterNames,
-    sse::EventStream,
+    ClusterHost, Problem,
+    input::Query,
+    limits::HandlerLimits,
+    origins::WriterNames,
+    sse::{EventStream, Source, UntilCutOff},
 };
+
+/// How long the store of a stream has to reply while the node misses members. It covers several elections.
+const READ_WITHIN: Duration = Duration::from_secs(2);
 
 /// The state of the handlers of Purlin's own fronts.
 #[derive(Debug, Clone)]
@@ -24,6 +31,8 @@ struct CutOff {
     began: Arc<CancellationToken>,
     /// Also cancelled at each later check.
     lasts: Arc<CancellationToken>,
+    /// Also cancelled at each check while the node misses the majority of a shard, or has a failed link.
+    any_group: Arc<CancellationToken>,
 }
 
 /// What a server gives to its handlers.
@@ -99,6 +108,32 @@ impl Context {
         Ok(self.open_stream()?.until_cut_off(Arc::clone(&self.1.lock().lasts)))
     }
 
+    /// Ends `source` if this node may be cut off from any group, and `read` then fails. A store's voters and
+    /// its leader can differ from those of `main`.
+    pub fn while_readable<S, R, F>(&self, source: S, read: R) -> impl Source + use<S, R, F>
+    where
+        S: Source,
+        R: Fn() -> F + Send + 'static,
+        F: Future<Output = bool> + Send,
+    {
+        let context = self.clone();
+        let cut_off = async move {
+            loop {
+                context.next_check().await;
+                if timeout(READ_WITHIN, Box::pin(read())).await != Ok(true) {
+                    return;
+                }
+            }
+        };
+        UntilCutOff { source, cut_off: Box::pin(cut_off) }
+    }
+
+    async fn next_check(&self) {
+        let token = Arc::clone(&self.1.lock().any_group);
+        // Polling a token takes its lock, so each request has its own.
+        token.child_token().cancelled().await;
+    }
+
     /// Waits for `waiting`, or returns `None` if the server stops. While this node is cut off, `read` is
     /// repeated, and its error ends the wait. The store may have another majority, or be a database.
     pub async fn long_poll<T, F: Future<Output = Result<(), Problem>>>(
@@ -118,8 +153,7 @@ impl Context {
     ) -> Result<T, Problem> {
         let is_lost = async {
             loop {
-                let cut_off = Arc::clone(&self.1.lock().lasts);
-                cut_off.cancelled().await;
+                self.next_check().await;
                 if let Err(problem) = Box::pin(read()).await {
                     return problem;
                 }
@@ -136,7 +170,12 @@ impl Context {
     #[must_use]
     pub fn has_group_streams(&self) -> bool {
         let tokens = self.1.lock();
-        Arc::strong_count(&tokens.began) > 1 || Arc::strong_count(&tokens.lasts) > 1
+        [&tokens.began, &tokens.lasts, &tokens.any_group].iter().any(|it| Arc::strong_count(it) > 1)
+    }
+
+    /// Makes each long poll, and each source from [`Context::while_readable`], read its store.
+    pub fn check_stores(&self) {
+        std::mem::take(&mut self.1.lock().any_group).cancel();
     }
 
     /// Ends the streams that need a majority. `is_new` is false if the last check had the same result.

@@ -267,11 +267,30 @@ async fn wait(
             "this node is stopping; other nodes of the cluster serve the same streams",
         ))),
         next = fill => Some(next),
-        () = cut_off => Some(Next::Ended(End::new(
-            "cut_off",
-            "this node has lost contact with the majority: resume the stream on another node",
-        ))),
+        () = cut_off => Some(ended_as_cut_off()),
         () = tokio::time::sleep(KEEP_ALIVE) => None,
+    }
+}
+
+fn ended_as_cut_off() -> Next {
+    let detail = "this node has lost contact with the majority: resume the stream on another node";
+    Next::Ended(End::new("cut_off", detail))
+}
+
+/// A source that ends when `cut_off` completes.
+pub(crate) struct UntilCutOff<S> {
+    pub(crate) source: S,
+    pub(crate) cut_off: Pin<Box<dyn Future<Output = ()> + Send>>,
+}
+
+impl<S: Source> Source for UntilCutOff<S> {
+    async fn fill(&mut self, frames: &mut Frames) -> Next {
+        // The other shards of a store may always have events.
+        tokio::select! {
+            biased;
+            () = &mut self.cut_off => ended_as_cut_off(),
+            next = self.source.fill(frames) => next,
+        }
     }
 }
 

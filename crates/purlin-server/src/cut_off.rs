@@ -1,4 +1,4 @@
-//! Sends clients elsewhere while this node is cut off from the majority of the group `main`.
+//! Sends clients elsewhere while this node is cut off from the majority or the leader of a group.
 
 use std::time::Duration;
 
@@ -24,24 +24,31 @@ const REFUSALS_AFTER: Duration = Duration::from_millis(300);
 ///
 /// A stream of another store that opens afterwards has reached its own group, or a database, and stays.
 pub(crate) async fn end_streams(app: &App) {
-    let mut was_cut_off = false;
+    let (node, mut was_cut_off) = (app.host.node(), false);
     loop {
         sleep(CHECK_EVERY).await;
         if was_cut_off || app.context.has_group_streams() {
-            let is_cut_off = groups::is_cut_off(app.host.node(), STREAMS_AFTER).await;
+            let is_cut_off = groups::is_cut_off(node, STREAMS_AFTER).await;
             if is_cut_off {
                 app.context.end_group_streams(!was_cut_off);
+            }
+            if is_cut_off || groups::has_failed_link(node) || groups::misses_shard(node) {
+                app.context.check_stores();
             }
             was_cut_off = is_cut_off;
         }
     }
 }
 
-/// Changes the advice of a refusal from `retry` to `retry_elsewhere` if this node is cut off.
+/// Changes the advice of a refusal from `retry` to `retry_elsewhere` if this node is cut off, or has a failed link.
 pub(crate) async fn advise(app: &App, response: Response) -> Response {
     let is_refusal = response.status() == StatusCode::SERVICE_UNAVAILABLE
         && response.extensions().get::<ProblemSummary>().is_some_and(|it| !it.is_unknown);
-    if !is_refusal || !Box::pin(groups::is_cut_off(app.host.node(), REFUSALS_AFTER)).await {
+    let node = app.host.node();
+    if !is_refusal
+        || !(groups::has_failed_link(node)
+            || Box::pin(groups::is_cut_off(node, REFUSALS_AFTER)).await)
+    {
         return response;
     }
     let (mut head, body) = response.into_parts();

@@ -38,6 +38,14 @@ mod present {
         front::is_cut_off(&ClusterHost::of(node.host()), within).await
     }
 
+    pub(crate) fn has_failed_link(node: &Node) -> bool {
+        node.raft().is_some() && front::has_failed_link(&ClusterHost::of(node.host()))
+    }
+
+    pub(crate) fn misses_shard(node: &Node) -> bool {
+        node.raft().is_some_and(Raft::misses_placed_majority)
+    }
+
     pub(crate) async fn check_majority(node: &Node) -> Result<(), Problem> {
         front::check_majority(&ClusterHost::of(node.host())).await
     }
@@ -146,6 +154,14 @@ mod present {
     }
 
     pub(crate) async fn is_cut_off(_: &Node, _: std::time::Duration) -> bool {
+        false
+    }
+
+    pub(crate) fn has_failed_link(_: &Node) -> bool {
+        false
+    }
+
+    pub(crate) fn misses_shard(_: &Node) -> bool {
         false
     }
 

@@ -358,17 +358,50 @@ fn a_second_founding_stops_when_it_meets_the_earlier_cluster() {
     wait_for(&cluster, 2, "kv get a", 0, "one");
 }
 
+/// Sends a GET request to n1.
+fn reply_lines(cluster: &Cluster, path: &str) -> impl Iterator<Item = String> + use<> {
+    let mut stream = TcpStream::connect(("127.0.0.1", cluster.http_port)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    write!(stream, "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").unwrap();
+    // Keep-alive comments would keep a stream that never ends from timing out.
+    BufReader::new(stream).lines().map(Result::unwrap).take(40)
+}
+
+/// Returns a cluster in which only n3 has one shard of the store `far`, and all nodes have the store `near`.
+fn with_shard_on_n3() -> Cluster {
+    let cluster = Cluster::start(3);
+    for line in ["shards create far --count 3 --replicas 1", "shards create near --count 1"] {
+        wait_for(&cluster, 1, line, 0, "");
+    }
+    cluster
+}
+
+#[test]
+fn a_node_that_misses_the_majority_of_a_shard_ends_only_the_watches_of_that_store() {
+    let cluster = with_shard_on_n3();
+    let [mut far, mut near] = ["far", "near"].map(|store| {
+        let mut watch = reply_lines(&cluster, &format!("/v1/shards/{store}/watch"));
+        assert!(watch.any(|line| line == "event: ready"));
+        watch
+    });
+    cluster.signal(3, Signal::SIGKILL);
+    assert!(far.any(|line| line.contains(r#""reason":"cut_off""#)));
+    wait_for(&cluster, 1, "kv put a one --store near", 0, "");
+    assert!(near.any(|line| line == "event: change"));
+}
+
+#[test]
+fn a_shard_without_a_running_copy_counts_in_the_tolerated_failures() {
+    let cluster = with_shard_on_n3();
+    cluster.signal(3, Signal::SIGKILL);
+    wait_for(&cluster, 1, "autopilot status", 0, "no failure: group purlin.shard.");
+    wait_for(&cluster, 1, "status", 1, "has no caught-up majority");
+}
+
 #[test]
 fn a_node_without_a_majority_ends_its_watches_and_sends_clients_elsewhere() {
     let cluster = Cluster::start(3);
-    let lines = |path: &str| {
-        let mut stream = TcpStream::connect(("127.0.0.1", cluster.http_port)).unwrap();
-        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        write!(stream, "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
-            .unwrap();
-        // Keep-alive comments would keep a stream that never ends from timing out.
-        BufReader::new(stream).lines().map(Result::unwrap).take(40)
-    };
+    let lines = |path| reply_lines(&cluster, path);
     let mut watch = lines("/v1/kv-watch");
     assert!(watch.any(|line| line == "event: ready"));
     [2, 3].into_iter().for_each(|node| cluster.signal(node, Signal::SIGKILL));
@@ -499,17 +532,35 @@ fn a_change_of_the_voters_of_main_ends_when_the_other_groups_have_followed() {
     assert_has_all_data(&cluster, 2);
 }
 
+/// Starts n3 with an empty disk, and with `section` added to its configuration.
+fn replace_n3(cluster: &mut Cluster, section: &str) {
+    wipe(cluster, 3);
+    let path = cluster.dir().join("n3/purlin.toml");
+    fs::write(&path, fs::read_to_string(&path).unwrap() + section).unwrap();
+    cluster.start_node(3);
+    wait_until_ready(cluster, 3);
+}
+
 #[test]
-fn a_change_of_the_voters_of_main_does_not_succeed_while_a_group_cannot_follow() {
+fn no_command_hides_that_a_group_cannot_follow_the_voters_of_main() {
     let mut cluster = filled(3);
     wait_for(&cluster, 1, "raft members main --voters n1", 0, "");
-    wipe(&cluster, 3);
-    let path = cluster.dir().join("n3/purlin.toml");
-    fs::write(&path, fs::read_to_string(&path).unwrap() + "\n[tables]\nstore = \"embedded\"\n")
-        .unwrap();
-    cluster.start_node(3);
-    wait_until_ready(&cluster, 3);
+    replace_n3(&mut cluster, "\n[tables]\nstore = \"embedded\"\n");
     wait_for(&cluster, 1, "raft members main --voters n1,n2,n3", 3, "group purlin.tables.default");
+    wait_for(&cluster, 1, "recover --yes-lose", 3, "group purlin.tables.default");
+    wait_for(&cluster, 1, "status", 0, "fewer voters than main");
+}
+
+#[test]
+fn a_removal_gives_no_shard_to_a_node_that_holds_none() {
+    let mut cluster = Cluster::start(4);
+    replace_n3(&mut cluster, "\n[shards]\nhost = false\n");
+    for line in ["shards create orders --count 1", "kv put a one --store orders"] {
+        wait_for(&cluster, 3, line, 0, "");
+    }
+    let (code, text) = run(&cluster, 1, "drain n4 --remove");
+    let shard = text.lines().find(|line| line.starts_with("voters of group purlin.shard."));
+    assert!(code == Some(0) && shard.is_some_and(|it| it.ends_with(": n1, n2")), "{text}");
 }
 
 #[test]

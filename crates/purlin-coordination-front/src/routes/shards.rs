@@ -225,7 +225,12 @@ async fn watch(
         stream.frames.gap("compacted", None);
     }
     ready(&watch, &mut stream.frames);
-    Ok(stream.respond(StoreSource { store, prefix: prefix.to_owned(), watch: Some(watch) }))
+    let prefix = prefix.to_owned();
+    let source = StoreSource { store: store.clone(), prefix: prefix.clone(), watch: Some(watch) };
+    Ok(stream.respond(context.while_readable(source, move || {
+        let (store, prefix) = (store.clone(), prefix.clone());
+        async move { store.scan(&prefix, None, 1).await.is_ok() }
+    })))
 }
 
 fn ready(watch: &Watch, frames: &mut Frames) {

@@ -76,7 +76,11 @@ async fn subscribe(request: ScopeRequest, headers: HeaderMap) -> Result<Response
     }
     let after = follow.position();
     stream.frames.json("ready", Some(&after.to_string()), &ReadyReport { revision: after });
-    Ok(stream.respond(EventSource { follow, failures: 0 }))
+    let source = EventSource { follow, failures: 0 };
+    Ok(stream.respond(request.context.while_readable(source, move || {
+        let scope = scope.clone();
+        async move { scope.info().await.is_ok() }
+    })))
 }
 
 struct EventSource {

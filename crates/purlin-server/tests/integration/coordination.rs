@@ -59,6 +59,33 @@ async fn a_removal_does_not_take_the_majority_of_a_group_that_no_program_has_ope
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_that_has_lost_its_link_to_the_leader_ends_its_watches() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = TestCluster::start_with_voters(3, 3, dir.path()).await;
+    cluster.all_alive().await;
+    let (leader, follower) = (cluster.node(0), cluster.node(1));
+    let mut watch = eventually("the watch opens", async || {
+        let request = cluster.http.get(format!("{}/v1/kv-watch", cluster.url(1)));
+        request.bearer_auth(TOKEN).send().await.unwrap().error_for_status().ok()
+    })
+    .await;
+    let rule = purlin::net::FaultRule::partition(leader.id().name.clone());
+    let (raft, within) = (cluster.node(2).raft().unwrap(), std::time::Duration::from_secs(1));
+    let lead = async || raft.transfer("main", &leader.id().name, within).await.ok();
+    eventually("n1 leads", lead).await;
+    follower.transport().faults().add(rule).unwrap();
+    eventually("the watch ends", async || {
+        // On a busy machine, n3 can take over, and n2 then follows it.
+        lead().await;
+        let chunk = tokio::time::timeout(within, watch.chunk()).await.ok()?.unwrap()?;
+        String::from_utf8_lossy(&chunk).contains(r#""reason":"cut_off""#).then_some(())
+    })
+    .await;
+    follower.transport().faults().clear();
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recovery_is_refused_while_another_member_reaches_the_lost_nodes() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = TestCluster::start_with_voters(4, 3, dir.path()).await;

@@ -25,7 +25,11 @@ pub(super) async fn watch(request: TableRequest, headers: HeaderMap) -> Result<R
         None => current(&table).await.map_err(problem)?,
     };
     stream.frames.json("ready", Some(&revision.to_string()), &ReadyReport { revision });
-    Ok(stream.respond(ChangeSource { watch: table.watch(revision), table }))
+    let source = ChangeSource { watch: table.watch(revision), table: table.clone() };
+    Ok(stream.respond(request.context.while_readable(source, move || {
+        let table = table.clone();
+        async move { current(&table).await.is_ok() }
+    })))
 }
 
 /// Returns the revision of the table's group. The table's own may be older than the oldest stored change.

@@ -240,7 +240,11 @@ async fn watch(
     }
     let after = from.unwrap_or(u64::MAX).min(page.latest);
     stream.frames.json("ready", Some(&after.to_string()), &ReadyReport { revision: after });
-    Ok(stream.respond(JobEventSource { context, after }))
+    let (source, reader) = (JobEventSource { context: context.clone(), after }, context.clone());
+    Ok(stream.respond(context.while_readable(source, move || {
+        let reader = reader.clone();
+        async move { query(&reader, Query::Events { after: None, limit: 1 }).await.is_ok() }
+    })))
 }
 
 /// Two recoveries are seconds apart, so each makes the numbers of events jump at least this far.
