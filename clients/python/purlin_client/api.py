@@ -724,7 +724,7 @@ class Cluster(Group):
         request = Request("GET", f"/v1/ping/{segment(node)}")
         return self._client.send(request).json()
 
-    def retire(self, node: str) -> models.RetireReport:
+    def retire(self, node: str, *, if_down: bool | None = None) -> models.RetireReport:
         """Removes a member from its Raft groups. Other nodes take over its votes where possible.
 
         The member may be alive or down. Each group needs a majority. Safe to repeat.
@@ -732,8 +732,9 @@ class Cluster(Group):
         POST /v1/members/{node}/retire
 
         :param node: A member's name
+        :param if_down: Refuse if the member is running
         """
-        request = Request("POST", f"/v1/members/{segment(node)}/retire")
+        request = Request("POST", f"/v1/members/{segment(node)}/retire", query={"if_down": if_down})
         return self._client.send(request).json()
 
 

@@ -56,7 +56,7 @@ class AggregateState(TypedDict):
 
 class AlarmReport(TypedDict):
     """One current problem and its effect."""
-    #: `no_majority`, `no_leader`, `voter_down`, `empty_voter`, `group_lost`,
+    #: `no_majority`, `no_leader`, `voter_down`, `empty_voter`, `group_lost`, `member_change`,
     #: `disk`, `certificate`, `group`, `program`, `slow_node`,
     #: `one_way_partition`, `gray_failure`, `clock_offset`, `repeated_elections`, `growing_queue`,
     #: `metastable_overload`, `tokens`, `job_store`, `work_file`, `outbox`, `job_history`,
@@ -3076,7 +3076,7 @@ class RecoveredGroupReport(TypedDict):
     #: `recover`: it continues from the copy on `node`. `empty`, `abandon`: no copy survives, and it starts empty.
     #: `none`: it cannot continue, and `finding` says what to do. `discard`:
     #: it works, and logs from before an earlier recovery are deleted. `wait`: `node` must open it first.
-    #: `grow`: it works, and is still being copied to its new voters.
+    #: `grow`: it works, but lacks copies. `returned`: a node that was named as lost is back with its old logs.
     action: str
     #: Whether the action was performed.
     done: bool

@@ -702,8 +702,11 @@ export class Cluster extends Group {
    * `POST /v1/members/{node}/retire`
    * @param node A member's name
    */
-  async retire(node: string): Promise<models.RetireReport> {
-    return (await this.client.send({ method: "POST", path: `/v1/members/${segment(node)}/retire` })).json();
+  async retire(node: string, options: {
+    /** Refuse if the member is running */
+    if_down?: boolean;
+  } = {}): Promise<models.RetireReport> {
+    return (await this.client.send({ method: "POST", path: `/v1/members/${segment(node)}/retire`, query: { if_down: options.if_down } })).json();
   }
 }
 

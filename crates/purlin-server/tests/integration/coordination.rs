@@ -64,7 +64,7 @@ async fn a_follower_that_has_lost_its_link_to_the_leader_ends_its_watches() {
     let cluster = TestCluster::start_with_voters(3, 3, dir.path()).await;
     cluster.all_alive().await;
     let (leader, follower) = (cluster.node(0), cluster.node(1));
-    let mut watch = eventually("the watch opens", async || {
+    let watch = eventually("the watch opens", async || {
         let request = cluster.http.get(format!("{}/v1/kv-watch", cluster.url(1)));
         request.bearer_auth(TOKEN).send().await.unwrap().error_for_status().ok()
     })
@@ -74,10 +74,12 @@ async fn a_follower_that_has_lost_its_link_to_the_leader_ends_its_watches() {
     let lead = async || raft.transfer("main", &leader.id().name, within).await.ok();
     eventually("n1 leads", lead).await;
     follower.transport().faults().add(rule).unwrap();
+    let watch = tokio::sync::Mutex::new(watch);
     eventually("the watch ends", async || {
         // On a busy machine, n3 can take over, and n2 then follows it.
         lead().await;
-        let chunk = tokio::time::timeout(within, watch.chunk()).await.ok()?.unwrap()?;
+        let chunk =
+            tokio::time::timeout(within, watch.lock().await.chunk()).await.ok()?.unwrap()?;
         String::from_utf8_lossy(&chunk).contains(r#""reason":"cut_off""#).then_some(())
     })
     .await;
