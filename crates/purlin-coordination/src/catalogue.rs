@@ -289,6 +289,13 @@ impl Catalogue {
     pub(crate) fn alarms(&self) -> Vec<Alarm> {
         let mut alarms = self.0.votes.borrow().alarms(&self.0.me);
         alarms.extend(self.founding_alarm());
+        alarms.extend(self.0.raft.other_owner(MAIN).map(|owner| {
+            let text = format!(
+                "this node has the data directory of {owner}, and does not vote until a majority admits it: \
+                 if that is a mistake, start each node with its own directory, which loses nothing"
+            );
+            Alarm::warning("empty_voter", text)
+        }));
         alarms.extend(self.0.digests.alarms());
         alarms.extend(self.0.raft.damaged_log_copy().map(|text| Alarm::warning("disk", text)));
         alarms

@@ -14,6 +14,11 @@
 //! voters may thus lose their disks at once. If a majority does, the group can neither elect nor
 //! commit, and an operator must recover it.
 //!
+//! # Another member's disk
+//! A log that starts under another name may be a copy, so it gets a new number. It may also be a volume that
+//! was attached by mistake. So it keeps its former number, and takes that back under its own name, unless it
+//! has joined the group meanwhile. It has lost no vote and no entry, so that is as safe as a restart.
+//!
 //! # Initializing a group
 //! A node without a log cannot tell whether the group is new or its own log was lost. Only the
 //! first founder by name initializes the group. It does so only when every other founder has
@@ -58,6 +63,10 @@ const DISCARDED: u8 = 6;
 
 /// Metadata key that marks the group as ended.
 const ENDED: u8 = 7;
+
+/// Metadata key of two numbers: the one that the log got under another name, and its former one. Any later
+/// change of the number makes the pair invalid.
+const FORMER_ID: u8 = 8;
 
 /// A member's description of its log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,6 +114,19 @@ pub(crate) fn stored_id(log: &GroupLog) -> Option<u64> {
 pub(crate) async fn renumber(log: &GroupLog, random_id: u64) -> io::Result<()> {
     let bytes = Bytes::copy_from_slice(&random_id.to_le_bytes());
     durable(|done| log.put_meta(ID, bytes, done)).await
+}
+
+/// As [`renumber`], for an intact log that has started under another name.
+pub(crate) async fn renumber_intact(log: &GroupLog, random_id: u64) -> io::Result<()> {
+    let pair = [&random_id.to_le_bytes()[..], &log.meta(ID).unwrap_or_default()].concat();
+    durable(|done| log.put_meta(FORMER_ID, pair.into(), done)).await?;
+    renumber(log, random_id).await
+}
+
+/// Returns the number that [`renumber_intact`] has replaced.
+pub(crate) fn former_id(log: &GroupLog) -> Option<u64> {
+    let pair = log.meta(FORMER_ID)?;
+    Some(u64::from_le_bytes(pair.strip_prefix(&log.meta(ID)?[..])?.try_into().ok()?))
 }
 
 /// Records that `log` is empty because its entries were discarded.
@@ -223,6 +245,20 @@ impl Engine {
         let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.membership();
         check_owner(members, &self.0.me, self.0.id).is_err()
+    }
+
+    /// Returns the number that this log had before it started under another name.
+    pub(crate) fn former_id(&self) -> Option<u64> {
+        former_id(self.0.log.lock().as_ref()?)
+    }
+
+    /// Returns the member that has this log's former number, unless the log has joined under its new one.
+    pub(crate) fn former_owner(&self) -> Option<NodeName> {
+        let (former, metrics) = (self.former_id()?, self.0.raft.metrics());
+        let metrics = metrics.borrow_watched();
+        let members = metrics.membership_config.membership();
+        let owner = members.get_node(&former).filter(|_| members.get_node(&self.0.id).is_none());
+        owner.map(|it| it.0.clone())
     }
 
     /// Whether the log `id` belongs to the member `name` in the local configuration.

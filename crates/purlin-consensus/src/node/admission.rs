@@ -112,21 +112,33 @@ struct Task {
 
 impl Task {
     async fn run(self) {
+        // This comes first, so that no leader admits a number that the log is about to give up.
+        if self.engine.former_id().is_some()
+            && self.wait_for_members().await
+            && self.engine.former_owner().as_ref() == Some(self.engine.me())
+        {
+            return self.reopen(ReopenMode::RestoreNumber, "this disk has returned to its member");
+        }
         tokio::join!(self.check_log_owner(), self.check_log_is_current(), self.enter_group());
+    }
+
+    /// Waits until the log is loaded and lists members. Returns `false` if the group stops first.
+    async fn wait_for_members(&self) -> bool {
+        let mut changes = self.engine.watch_leadership();
+        while changes.now().voters.is_empty() {
+            if !changes.changed().await {
+                return false;
+            }
+        }
+        true
     }
 
     /// Renumbers the log if it belongs to another member, after a disk copy or a rename of the
     /// node.
     async fn check_log_owner(&self) {
-        let mut changes = self.engine.watch_leadership();
-        // Wait until the log is loaded and lists members. A new log has none yet.
-        while changes.now().voters.is_empty() {
-            if !changes.changed().await {
-                return;
-            }
-        }
-        if self.engine.has_foreign_log() {
-            self.renumber("this disk holds the log of another member");
+        if self.wait_for_members().await && self.engine.has_foreign_log() {
+            let why = "this disk holds the log of another member: rejoining as a new member";
+            self.reopen(ReopenMode::RenumberIntact, why);
         }
     }
 
@@ -215,8 +227,8 @@ impl Task {
                 let Some(reported) = reported else { continue };
                 replied.insert(name);
                 if self.engine.has_lost_entry(reported.watermark) {
-                    return self.renumber(
-                        "the log on this disk lacks entries that this node acknowledged",
+                    return self.reopen(ReopenMode::Renumber,
+                        "the log on this disk lacks entries that this node acknowledged: rejoining as a new member",
                     );
                 }
             }
@@ -224,13 +236,13 @@ impl Task {
         }
     }
 
-    fn renumber(&self, why: &str) {
+    fn reopen(&self, mode: ReopenMode, why: &str) {
         let (group, id) = (&self.group, self.engine.group());
-        tracing::warn!(group, "{why}: rejoining as a new member");
+        tracing::warn!(group, "{why}");
         let Some(raft) = self.owner.upgrade().map(Raft) else { return };
         // Spawned separately, because reopening the group aborts this task.
         tokio::spawn(async move {
-            if let Err(error) = raft.reopen(id, ReopenMode::Renumber).await {
+            if let Err(error) = raft.reopen(id, mode).await {
                 tracing::error!(group = id, %error, "the group is stopped on this node until the node is restarted");
             }
         });

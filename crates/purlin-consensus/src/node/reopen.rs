@@ -13,7 +13,7 @@ use purlin_store::{SharedLog, shared::GroupId};
 use tokio::{sync::oneshot, task::AbortHandle};
 
 use super::{GroupError, Inner, Opening, Raft, ending};
-use crate::engine::{self, Engine};
+use crate::engine::{Engine, identity};
 
 /// Initial and maximum delay between checks for free space and attempts to reopen.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
@@ -82,6 +82,10 @@ pub(super) enum ReopenMode {
     Ended,
     /// Give the log a new number, because it lacks state acknowledged under the old one.
     Renumber,
+    /// Give the log a new number, because it has started under another name.
+    RenumberIntact,
+    /// Undo `RenumberIntact`.
+    RestoreNumber,
     /// Delete the log's contents and the snapshots.
     Discard,
 }
@@ -116,12 +120,15 @@ impl Raft {
             None if before == ReopenMode::Join || self.is_unusable(id) => {}
             None => return Err(GroupError::Stopped),
         }
+        let (entries, number) = (|| log.group(GroupId(id)), || self.0.rng.lock().next_u64());
         let prepared = match before {
             ReopenMode::Join | ReopenMode::Ended => Ok(()),
-            ReopenMode::Renumber => {
-                let number = self.0.rng.lock().next_u64();
-                engine::identity::renumber(&log.group(GroupId(id)), number).await
-            }
+            ReopenMode::Renumber => identity::renumber(&entries(), number()).await,
+            ReopenMode::RenumberIntact => identity::renumber_intact(&entries(), number()).await,
+            ReopenMode::RestoreNumber => match identity::former_id(&entries()) {
+                Some(former) => identity::renumber(&entries(), former).await,
+                None => Ok(()),
+            },
             ReopenMode::Discard => self.discard_log(&log, id).await,
         };
         prepared.map_err(|error| GroupError::Io { group: group_state.name.clone(), error })?;
@@ -137,7 +144,7 @@ impl Raft {
     /// Deletes this node's data of group `id`, and records that a log was discarded.
     pub(super) async fn discard_log(&self, log: &SharedLog, id: u64) -> io::Result<()> {
         self.drop_log(log, id).await?;
-        engine::identity::mark_discarded(&log.group(GroupId(id))).await
+        identity::mark_discarded(&log.group(GroupId(id))).await
     }
 
     /// Deletes this node's log and snapshots of group `id`.

@@ -90,7 +90,8 @@ pub struct Replica {
 /// What one node does in the recovery of a group. Nodes send it to each other.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RecoveryPart {
-    /// Continues from its log. These nodes have damaged copies: the others count as lost, and its own is accepted.
+    /// Continues from its log, or from a blank one.
+    /// These nodes have damaged copies: the others count as lost, and its own is accepted.
     Continue(BTreeSet<NodeName>),
     /// Discards its excluded log, because this other node has recovered the group.
     Discard(NodeName),
@@ -208,6 +209,12 @@ impl Raft {
         self.group_state(name).ok()?.status()
     }
 
+    /// Returns the other member whose log of the group `name` this node has, until the group admits that log.
+    #[must_use]
+    pub fn other_owner(&self, name: &str) -> Option<NodeName> {
+        self.engine(name).ok()?.former_owner().filter(|owner| *owner != self.0.me)
+    }
+
     /// Whether this node refuses the commands of the group `name` for lack of disk space.
     #[must_use]
     pub fn lacks_space(&self, name: &str) -> bool {
@@ -321,6 +328,9 @@ impl Raft {
                         if self.is_unusable(group_id(name)) {
                             let discarded = self.reopen(group_id(name), ReopenMode::Discard).await;
                             discarded.map_err(|error| ManageError::Refused(error.to_string()))?;
+                        } else if self.is_open(name) && !self.has_log(name) {
+                            let opened = self.reopen(group_id(name), ReopenMode::Join).await;
+                            opened.map_err(|error| ManageError::Refused(error.to_string()))?;
                         }
                         self.recover_without(name, true, damaged).await.map(drop)
                     }

@@ -1,4 +1,4 @@
-//! Nodes that a recovery has counted as lost, and that return with their old disks before the groups have grown.
+//! Nodes that return with their old disks, after a recovery has counted them as lost or after a mistake.
 //!
 //! These tests need several complete nodes.
 
@@ -94,4 +94,22 @@ fn frozen_voters_that_resume_work_without_a_voter_that_is_down() {
     world.crash("c").pause("a", secs(30)).pause("b", secs(30)).run_for(secs(31)).unwrap();
     let put = async |node: Node| node.kv().unwrap().put("k", "").await.map(drop);
     world.on("a", put).unwrap().unwrap();
+}
+
+#[test]
+fn disks_that_were_swapped_by_mistake_vote_again_under_their_own_names() {
+    let mut world = with_spares(&[]);
+    let put = async |node: Node| node.kv().unwrap().put("k", "").await.map(|it| it.revision).ok();
+    let swap = |world: &mut World| {
+        let (of_a, of_b) = (world.take_disk("a"), world.take_disk("b"));
+        world.insert_disk("a", of_b).insert_disk("b", of_a).run_for(secs(1)).unwrap();
+        world.restart("a").unwrap().restart("b").unwrap().run_for(secs(10)).unwrap();
+    };
+    let before = world.on("c", put).unwrap();
+    swap(&mut world);
+    assert_eq!(world.on("c", put).unwrap(), None, "the disks may be copies");
+    let alarms = world.on("a", async |node: Node| node.host().alarms().await).unwrap();
+    assert!(alarms.iter().any(|it| it.text.contains("the data directory of b")), "{alarms:?}");
+    swap(&mut world);
+    assert!(world.on("c", put).unwrap() > before);
 }
