@@ -15,7 +15,7 @@ use purlin_consensus::{GroupStatus, ManageError, Raft, Role};
 use purlin_coordination::{CoordinationCapability, catalogue::MAIN};
 use purlin_core::NodeName;
 use purlin_handler::ClusterHost;
-use purlin_host::node::config_of;
+use purlin_host::{GroupMembers, node::config_of};
 use purlin_net::policy::{Action, BuiltIn};
 
 /// How long a group has to confirm its leader. This covers two elections at the default timing.
@@ -48,24 +48,31 @@ async fn surveyed_voters(node: &ClusterHost, raft: &Raft) -> Option<BTreeSet<Nod
     Some(survey.majorities(&BTreeSet::new()).pop()?.voters())
 }
 
-/// Reports the users' groups that this node does not run, and most of whose voters are down.
+/// Reports the groups that this node does not run, and most of whose voters are down. Shards have their own alarm.
 async fn lost_elsewhere(node: &ClusterHost, running: &[GroupStatus]) -> Vec<AlarmReport> {
     let Some(catalogue) = node.service::<CoordinationCapability>().catalogue() else {
         return Vec::new();
     };
     let view = node.cluster().view();
-    let is_complete = view.members.iter().all(|it| it.is_reachable());
+    let of_stores = || catalogue.groups_of(Some(GroupMembers::Main));
+    let is_complete = view.members.iter().all(|it| it.is_reachable())
+        && of_stores().iter().flat_map(|(_, voters)| voters).all(|it| view.get(it).is_some());
     // A node without a log does not keep its copy current.
     let read = || tokio::time::timeout(CONFIRM_TIMEOUT / 3, catalogue.read_now());
     if is_complete || !matches!(read().await, Ok(Ok(()))) {
         return Vec::new();
     }
     let running = BTreeSet::from_iter(running.iter().map(|it| it.name.as_str()));
-    let (groups, mut lost) = (catalogue.groups_of(None), BTreeMap::<_, Vec<_>>::new());
+    let (groups, mut lost) =
+        ([catalogue.groups_of(None), of_stores()].concat(), BTreeMap::<_, Vec<_>>::new());
     for (group, voters) in groups.iter().filter(|(it, _)| !running.contains(it.as_str())) {
         // The record of a group that no program opens any more keeps its forgotten voters.
         let is_down = |voter: &NodeName| view.get(voter).is_some_and(|it| !it.is_reachable());
-        if voters.iter().any(is_down) && Voters::of(voters, &view).lack_majority(None) {
+        let is_used = || match catalogue.owner(group) {
+            Some(_) => catalogue.open_group(group),
+            None => voters.iter().any(is_down),
+        };
+        if Voters::of(voters, &view).lack_majority(None) && is_used() {
             lost.entry(voters).or_default().push(group.as_str());
         }
     }

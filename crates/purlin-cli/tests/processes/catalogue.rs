@@ -666,3 +666,21 @@ fn two_concurrent_removals_both_succeed() {
     wait_for(cluster, 1, "status", 0, "tolerates 1 failure");
     assert_has_all_data(cluster, 1);
 }
+
+#[test]
+fn a_scope_whose_voters_are_all_gone_is_an_error_until_a_recovery_starts_it_empty() {
+    let cluster = Cluster::start(4);
+    for line in ["autopilot off", "raft members main --voters n1,n2,n3 --learners n4"] {
+        wait_for(&cluster, 1, line, 0, "");
+    }
+    // While a voter of main is down, the new group cannot add the learner.
+    cluster.signal(3, Signal::SIGKILL);
+    wait_for(&cluster, 1, "eventstore append order-7 Lost {}", 0, "");
+    wait_for(&cluster, 4, "status", 0, "fewer voters than main");
+    [1, 2].into_iter().for_each(|node| wipe(&cluster, node));
+    wait_for(&cluster, 4, "raft recover main --yes-lose", 0, "");
+    wait_for(&cluster, 4, "status", 1, "group purlin.events.default refuses writes");
+    wait_for(&cluster, 4, "autopilot status", 0, "purlin.events.default has no caught-up majority");
+    wait_for(&cluster, 4, "recover --lost n1,n2,n3 --yes-lose", 0, "");
+    wait_for(&cluster, 4, "eventstore append order-7 Kept {}", 0, "");
+}

@@ -12,7 +12,8 @@ use purlin_handler::{
     Context, Module, Params, Problem, build,
     input::{Path, node_name},
 };
-use purlin_shards::{Shards, ShardsCapability};
+use purlin_host::GroupMembers;
+use purlin_shards::ShardsCapability;
 
 use super::raft::{ManageRequest, raft_off};
 use crate::{groups, problems::kv_problem, stops};
@@ -77,9 +78,9 @@ async fn autopilot(State(context): State<Context>) -> Result<Json<AutopilotRepor
     let groups = groups.chain(global.map(|tolerates| (tolerates, GLOBAL.to_owned())));
     let mut weakest = groups.min_by_key(|(tolerates, group)| (*tolerates, group != MAIN));
     if matches!(weakest, Some((Some(_), _)))
-        && let Some(shard) = Box::pin(shard_without_copy(&context, &survey)).await
+        && let Some(group) = Box::pin(used_group_without_copy(&context, catalogue, &survey)).await
     {
-        weakest = Some((None, shard));
+        weakest = Some((None, group));
     }
     let (tolerates, weakest_group) = weakest.unzip();
     let settings = catalogue.autopilot();
@@ -100,11 +101,20 @@ async fn autopilot(State(context): State<Context>) -> Result<Json<AutopilotRepor
     })))
 }
 
-/// Finds a shard that a store uses, and of which no node that replied has a log.
-async fn shard_without_copy(context: &Context, survey: &Survey) -> Option<String> {
+/// Finds a group that a store uses, and of which no node that replied has a log.
+async fn used_group_without_copy(
+    context: &Context,
+    catalogue: &Catalogue,
+    survey: &Survey,
+) -> Option<String> {
     let shards = context.host().service::<ShardsCapability>().shards();
     for group in survey.groups_without_copy() {
-        if group.starts_with(Shards::GROUP_PREFIX) && shards.has_group(group).await {
+        let is_used = match catalogue.owner(group) {
+            Some(GroupMembers::Balancer) => shards.has_group(group).await,
+            Some(GroupMembers::Main) => catalogue.open_group(group),
+            _ => false,
+        };
+        if is_used {
             return Some(group.to_owned());
         }
     }

@@ -93,6 +93,15 @@ async fn steps_of(context: &Context, catalogue: &Catalogue, survey: &Survey) -> 
             }
             Some(GroupMembers::Balancer) => step.remedy = Remedy::Abandon,
             None if step.group != MAIN => {}
+            // Its first voters are gone, so none would found it again.
+            Some(GroupMembers::Main)
+                if main_works
+                    && !has_voters
+                    && survey.groups_without_copy().contains(&step.group.as_str())
+                    && catalogue.open_group(&step.group) =>
+            {
+                step.remedy = Remedy::Empty(context.host().id().name.clone());
+            }
             // Only its first voters would found it again.
             _ if step.remedy == Remedy::Abandon && !has_voters => step.remedy = Remedy::Impossible,
             _ => {}

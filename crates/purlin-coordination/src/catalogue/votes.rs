@@ -250,6 +250,13 @@ impl Catalogue {
         self.0.lacked_log_at.lock().is_some_and(|at| at.elapsed() < REBUILT_AFTER)
     }
 
+    /// Begins to open a capability's `group` on this node. Returns `false` if the node does not use it.
+    #[must_use]
+    pub fn open_group(&self, group: &str) -> bool {
+        let openers = self.0.openers.lock().clone();
+        self.0.raft.is_open(group) || openers.iter().any(|open| open(group))
+    }
+
     /// Lets the catalogue open a capability's groups on this node, when a record lists it. `open` begins to
     /// open the named group, and returns `false` for one that it does not use.
     pub fn open_with(&self, open: impl Fn(&str) -> bool + Send + Sync + 'static) {

@@ -174,6 +174,10 @@ fn describe<'a>(step: &'a Step, survey: &Survey) -> (&'static str, Option<&'a No
             let text = "no copy survives: if `purlin shards ls` shows its store as unavailable once main works, remove that with `purlin shards remove`, and restore a backup";
             ("none", None, text.to_owned())
         }
+        Remedy::Impossible if step.group != MAIN => {
+            let text = "no copy survives: once main works, a recovery on a node that uses its store starts it EMPTY";
+            ("none", None, text.to_owned())
+        }
         Remedy::Impossible => {
             let text = "no copy survives: start its voters with empty disks and repeat, or restore a backup into a new cluster";
             ("none", None, text.to_owned())
