@@ -275,6 +275,8 @@ struct Inner {
     is_removed: AtomicBool,
     /// Whether the last leader that reported its logs was of another founding of the group.
     is_foreign: AtomicBool,
+    /// Notified when a leader may list another log under this node's name.
+    replaced: Notify,
 }
 
 impl fmt::Debug for Engine {
@@ -425,6 +427,7 @@ impl Engine {
             snapshot_bytes_sent,
             is_removed: AtomicBool::new(false),
             is_foreign: AtomicBool::new(false),
+            replaced: Notify::new(),
         })))
     }
 

@@ -158,6 +158,9 @@ impl Task {
                     self.record_election(&before, leader);
                 }
             }
+            if now.is_me && last.as_ref().is_none_or(|it: &Leadership| !it.is_me) {
+                self.engine.on_elected();
+            }
             let role_tasks = async {
                 if now.is_me {
                     Box::pin(self.lead(&now)).await;

@@ -291,8 +291,8 @@ impl Catalogue {
         alarms.extend(self.founding_alarm());
         alarms.extend(self.0.raft.other_owner(MAIN).map(|owner| {
             let text = format!(
-                "this node has the data directory of {owner}, and does not vote until a majority admits it: \
-                 if that is a mistake, start each node with its own directory, which loses nothing"
+                "this node has the Raft log of {owner}, and does not vote until a majority admits it: \
+                 if that is a mistake, start each node with its own data directory"
             );
             Alarm::warning("empty_voter", text)
         }));

@@ -279,7 +279,16 @@ impl Engine {
 
     /// Records a leader's report that this node is not a member. Replication would not reveal that.
     pub(crate) fn mark_removed(&self) {
-        self.0.is_removed.store(true, Ordering::Relaxed);
+        // The report may come from a leader that a recovery has replaced.
+        let gate = &self.0.gate;
+        if !gate.leader_status().is_some_and(|it| gate.has_quorum(it)) {
+            self.0.is_removed.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Forgets such a report, because this member has won an election. A leader receives no append that would do so.
+    pub(crate) fn on_elected(&self) {
+        self.0.is_removed.store(false, Ordering::Relaxed);
     }
 
     /// Compares this log's members with `leader_logs`, the members of a leader that lists this
@@ -289,6 +298,8 @@ impl Engine {
         let was_foreign = self.0.is_foreign.swap(is_foreign, Ordering::Relaxed);
         if is_foreign {
             self.mark_removed();
+        } else if !leader_logs.contains(&self.0.id) || !self.is_admitted() {
+            self.0.replaced.notify_waiters();
         }
         if is_foreign && !was_foreign {
             let group = self.0.group;
@@ -297,6 +308,11 @@ impl Engine {
                 "this log is not part of the leader's history: it serves no reads"
             );
         }
+    }
+
+    /// Waits until a leader's reply suggests that another log has this node's name. The reply may be outdated.
+    pub(crate) async fn replaced(&self) {
+        self.0.replaced.notified().await;
     }
 
     /// Whether this log serves no reads because it belongs to another founding of the group.

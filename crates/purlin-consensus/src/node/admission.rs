@@ -81,7 +81,7 @@ fn missing<'a>(
     (members.is_empty() || !names.is_empty()).then_some(names)
 }
 
-/// Handle to the admission task, which ends once the group has admitted this log.
+/// Handle to the admission task. Dropping it stops the task.
 pub(super) struct Admission(AbortHandle);
 
 impl Admission {
@@ -120,6 +120,15 @@ impl Task {
             return self.reopen(ReopenMode::RestoreNumber, "this disk has returned to its member");
         }
         tokio::join!(self.check_log_owner(), self.check_log_is_current(), self.enter_group());
+        // The node may have run with another disk meanwhile. This log then still lists itself, and gets no entries.
+        loop {
+            self.engine.replaced().await;
+            if self.engine.is_excluded() {
+                return;
+            }
+            let pause = if self.is_refused().await { REFUSED_PAUSE_MAX } else { BACKOFF.max() };
+            self.pause(pause).await;
+        }
     }
 
     /// Waits until the log is loaded and lists members. Returns `false` if the group stops first.

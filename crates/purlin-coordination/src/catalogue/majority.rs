@@ -64,8 +64,12 @@ impl Survey {
             let is_open = replicas.values().any(|it| it.is_open);
             let voters: Vec<Vec<(NodeName, bool)>> = match (newest, self.records.get(group)) {
                 (Some(it), _) => {
-                    let counts = |(node, _, is_current): &(NodeName, u64, bool)| {
-                        (node.clone(), votes(node) && (*is_current || !it.leads))
+                    let counts = |(node, log, is_current): &(NodeName, u64, bool)| {
+                        // An earlier release reports 0 for each log.
+                        let has_log = replicas
+                            .get(node)
+                            .is_none_or(|own| own.log == *log || own.log == 0 || *log == 0);
+                        (node.clone(), has_log && votes(node) && (*is_current || !it.leads))
                     };
                     it.voters.iter().map(|set| set.iter().map(counts).collect()).collect()
                 }

@@ -122,6 +122,13 @@ fn a_voter_with_a_new_disk_does_not_count() {
 }
 
 #[test]
+fn a_voter_with_a_disk_that_was_replaced_does_not_count() {
+    let old =
+        survey(vec![(1, leader(1)), (2, voter(2, 9)), (3, Replica { log: 77, ..voter(3, 5) })]);
+    assert!(needs(&old, 2, &[]).is_some());
+}
+
+#[test]
 fn a_voter_that_is_still_starting_does_not_count() {
     let mut starting = survey(vec![(1, leader(1)), (2, voter(2, 9))]);
     starting.without_method.insert(node(3));

@@ -109,7 +109,17 @@ fn disks_that_were_swapped_by_mistake_vote_again_under_their_own_names() {
     swap(&mut world);
     assert_eq!(world.on("c", put).unwrap(), None, "the disks may be copies");
     let alarms = world.on("a", async |node: Node| node.host().alarms().await).unwrap();
-    assert!(alarms.iter().any(|it| it.text.contains("the data directory of b")), "{alarms:?}");
+    assert!(alarms.iter().any(|it| it.text.contains("the Raft log of b")), "{alarms:?}");
     swap(&mut world);
     assert!(world.on("c", put).unwrap() > before);
+}
+
+#[test]
+fn a_voter_that_has_run_with_an_empty_disk_votes_again_with_its_own() {
+    let mut world = with_spares(&[]);
+    let own = world.take_disk("b");
+    world.restart("b").unwrap().run_for(secs(10)).unwrap();
+    world.insert_disk("b", own).restart("b").unwrap().run_for(secs(20)).unwrap();
+    let put = async |node: Node| node.kv().unwrap().put("k", "").await.map(drop);
+    world.crash("c").on("b", put).unwrap().unwrap();
 }
