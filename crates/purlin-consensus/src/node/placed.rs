@@ -91,12 +91,20 @@ impl Raft {
     }
 
     /// Deletes this node's log of group `name` if the leader confirms that this node is no member.
-    /// Handles keep working.
+    /// Handles keep working. A log that a recovery has excluded is kept, because it may have the lost writes.
     #[purlin_macros::compiled_once]
     pub async fn drop_if_removed(&self, name: &str, within: Duration) {
         let Ok(group) = self.group_state(name) else { return };
-        if Box::pin(group.has_quorum(Instant::now() + within)).await {
-            Box::pin(self.drop_engine(name, Engine::is_removed)).await;
+        if Box::pin(group.has_quorum(Instant::now() + within)).await
+            && let Some(engine) = group.engine()
+        {
+            // The replies notify this log of a recovery that it has missed.
+            let members = group.contacts.lock().clone();
+            Box::pin(self.identify_all(&engine, &members, within)).await;
+            drop(engine);
+            let is_unused =
+                |it: &Engine| it.is_removed() && (!it.is_excluded() || it.lacks_entries());
+            Box::pin(self.drop_engine(name, is_unused)).await;
         }
     }
 

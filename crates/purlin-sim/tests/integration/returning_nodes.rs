@@ -123,3 +123,16 @@ fn a_voter_that_has_run_with_an_empty_disk_votes_again_with_its_own() {
     let put = async |node: Node| node.kv().unwrap().put("k", "").await.map(drop);
     world.crash("c").on("b", put).unwrap().unwrap();
 }
+
+#[test]
+fn a_lost_node_that_returns_keeps_all_its_logs_until_the_next_recovery() {
+    let mut world = recovered_on_c();
+    let kept_later = |world: &mut World| {
+        let logs = world.run_for(secs(30)).unwrap().at("a", |node| node.raft().unwrap().replicas());
+        logs.unwrap().values().filter(|it| it.is_excluded && it.last.is_some()).count()
+    };
+    // The groups are `main`, the tables and the shards.
+    assert_eq!(kept_later(world.restart("a").unwrap()), 8);
+    world.on("c", recover).unwrap();
+    assert_eq!(kept_later(&mut world), 0);
+}

@@ -82,7 +82,7 @@ impl Reports {
         reports.extend(self.returned.into_iter().map(|(node, group)| {
             let finding = format!(
                 "{node} was named as lost, and has returned: the recovered groups lack the writes that only it had; \
-                 it keeps its old logs until the next recovery, except those of shards"
+                 it keeps its old logs until the next recovery"
             );
             build!(RecoveredGroupReport { group, action: "returned".to_owned(), finding })
         }));
