@@ -13,7 +13,7 @@ use purlin_host::GroupMembers;
 
 use crate::alarms::{cluster_alarm, groups_label};
 
-/// Afterwards, this node's own log answers.
+/// The timeout for reading the marks from the leader. After it, the alarm uses this node's own log.
 const READ_WITHIN: Duration = Duration::from_millis(500);
 
 /// `statuses` are those of this node's groups.

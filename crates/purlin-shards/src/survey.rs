@@ -24,7 +24,7 @@ const SURVEY: Method<u64, Vec<u8>> = Method::new(METHOD);
 const REPLY_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The longest time until a node that did not reply is asked again. It may run an older release.
 const ASK_AGAIN_MAX: Duration = Duration::from_secs(60);
-/// The same for a node that has replied, and could take no replica. A recovery may be waiting for it.
+/// The longest pause between two requests to a node that can take no replica. It is short, because a recovery may wait for that node.
 const ASK_UNABLE_AGAIN_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Serialize, Deserialize)]

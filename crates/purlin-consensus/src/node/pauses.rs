@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use super::Inner;
 use crate::engine::Engine;
 
-/// No recovery fits into a shorter pause, because it first looks for a majority for longer.
+/// The shortest pause that counts. A recovery takes longer than this to confirm that the majority is lost.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 /// How long a voter has to connect again and reply.
 const REPLY_WITHIN: Duration = Duration::from_secs(3);

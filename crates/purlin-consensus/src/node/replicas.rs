@@ -293,9 +293,10 @@ impl Raft {
         };
         if engine.is_removed() {
             VoteState::NoMember
-        } else if engine.is_admitted() && group.caught_up(Instant::now() + within).await.is_ok()
-// A log that was replaced learns of that as it catches up.
- && engine.is_admitted()
+        } else if engine.is_admitted()
+            && group.caught_up(Instant::now() + within).await.is_ok()
+            // A log that was replaced learns of that as it catches up.
+            && engine.is_admitted()
         {
             VoteState::Restored
         } else {

@@ -101,7 +101,7 @@ async fn autopilot(State(context): State<Context>) -> Result<Json<AutopilotRepor
     })))
 }
 
-/// Finds a group that a store uses, and of which no node that replied has a log.
+/// Finds a store's group that has no log on any surveyed node.
 async fn used_group_without_copy(
     context: &Context,
     catalogue: &Catalogue,

@@ -102,7 +102,7 @@ impl Survey {
         all
     }
 
-    /// Lists the recorded groups of which no node that replied has a log.
+    /// Lists the groups that have a record, but no log on any surveyed node.
     #[must_use]
     pub fn groups_without_copy(&self) -> Vec<&str> {
         let lacks_copy = |group: &&str| self.replicas.values().all(|it| !it.contains_key(*group));
