@@ -118,8 +118,10 @@ async fn serve(
             tracing::info!(target: TARGET, "node has left");
             Ok(())
         }
+        Stop::Superseded if node.transport().is_name_refused() => Err(Failure::NotDone(format!(
+            "a running voter is named {}: choose another name, or stop that machine first", node.id().name))),
         Stop::Superseded => {
-            Err(Failure::NotDone("a later process has taken this node's name".to_owned()))
+            Err(Failure::NotDone("a later process has taken this node's name; if none runs, check that this clock is not behind".to_owned()))
         }
         Stop::AtOnce => {
             Err(Failure::NotDone("stopped at once; the node did not finish draining".to_owned()))

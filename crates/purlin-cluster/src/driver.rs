@@ -402,7 +402,7 @@ impl Driver {
                 }
             }
             Output::Superseded => {
-                tracing::error!(node = %self.swim.node(), "a later incarnation of this node is in the cluster");
+                tracing::error!(node = %self.swim.node(), "another incarnation of this node is in the cluster");
                 self.superseded.send_replace(true);
             }
         }

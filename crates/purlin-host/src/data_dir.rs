@@ -76,6 +76,16 @@ pub enum DataDirError {
         /// The damaged file.
         path: PathBuf,
     },
+    /// At an earlier start, the members refused this node, because a working voter had its name.
+    #[error(
+        "another machine was running under this node's name, so this one stays stopped: to use it instead, stop \
+         the other and delete {}",
+        path.display()
+    )]
+    NameInUse {
+        /// The file that marks the directory.
+        path: PathBuf,
+    },
 }
 
 /// A data directory, locked by this process until dropped.

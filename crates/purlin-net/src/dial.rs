@@ -21,7 +21,7 @@ use crate::{
     handshake_io::{HandshakeFailure, HandshakeIo},
     history::History,
     link::{ConnectionNumber, LinkAction},
-    network::Stream,
+    network::{BoxFuture, Stream},
     peer::{LinkSlot, Peer, TieBreak},
     relay::{self, Tunnel},
     state::TransportState,
@@ -349,7 +349,7 @@ fn hello(transport: &TransportState, purpose: Purpose, expects: Option<NodeId>) 
         node: config.node.clone(),
         expects,
         advertise: transport.advertise,
-        capabilities: Capabilities::OURS,
+        capabilities: transport.capabilities(),
         purpose,
     }
 }
@@ -424,6 +424,10 @@ async fn exchange_hello(
         error.refusal()
     } else if let Err(refusal) = transport.accept_history(&welcome.node, history.as_ref()) {
         refusal
+    } else if expects.is_none()
+        && let Err(refusal) = transport.check_name_is_free(&welcome.node, welcome.advertise).await
+    {
+        refusal
     } else {
         transport.on_handshake(addr);
         return Ok(Ok(welcome));
@@ -448,23 +452,28 @@ fn tls_refusal(transport: &TransportState, error: &rustls::Error) -> Refusal {
     Refusal::new(RefusalCode::Certificate, certificate_fault::explain(error))
 }
 
-/// Identifies the node that listens at `addr`.
-pub(crate) async fn contact(
-    transport: &Arc<TransportState>,
+/// Identifies the node that listens at `addr`. With `expects`, it fails for any other node.
+///
+/// The future is boxed, because a contact without `expects` can make one with it.
+pub(crate) fn contact(
+    transport: &TransportState,
     addr: SocketAddr,
-) -> Result<Contact, Cause> {
-    let spec = &transport.config.channels[ChannelId::CONTROL.index()];
-    let mut handshake = start_tls(transport, connect(transport, addr).await?, spec)?;
-    let hello = hello(transport, Purpose::Contact, None);
-    let welcome = exchange_hello(transport, &mut handshake, addr, hello, None)
-        .await?
-        .map_err(Cause::Handshake)?;
-    handshake.send_last(&Confirm::Go.encode(transport.config.versions)).await;
-    Ok(Contact {
-        node: welcome.node,
-        advertise: welcome.advertise,
-        version: welcome.version,
-        capabilities: welcome.capabilities,
+    expects: Option<NodeId>,
+) -> BoxFuture<'_, Result<Contact, Cause>> {
+    Box::pin(async move {
+        let spec = &transport.config.channels[ChannelId::CONTROL.index()];
+        let mut handshake = start_tls(transport, connect(transport, addr).await?, spec)?;
+        let hello = hello(transport, Purpose::Contact, expects.clone());
+        let welcome = exchange_hello(transport, &mut handshake, addr, hello, expects)
+            .await?
+            .map_err(Cause::Handshake)?;
+        handshake.send_last(&Confirm::Go.encode(transport.config.versions)).await;
+        Ok(Contact {
+            node: welcome.node,
+            advertise: welcome.advertise,
+            version: welcome.version,
+            capabilities: welcome.capabilities,
+        })
     })
 }
 
@@ -521,6 +530,27 @@ async fn reply_as_relay<'a>(
     }
 }
 
+/// Sends `welcome`. A node that may have another's name also reads whether the dialler refuses it, because it
+/// may know no current address of a member.
+async fn reply_to_contact(
+    transport: &TransportState,
+    mut handshake: HandshakeIo,
+    addr: SocketAddr,
+    dialler: NodeId,
+    welcome: &[u8],
+) {
+    if transport.capabilities().keeps_name() || transport.history().is_none() {
+        return handshake.send_last(welcome).await;
+    }
+    if handshake.send(welcome).await.is_ok()
+        && let Ok((_, body)) = handshake.receive().await
+        && let Ok(Confirm::Refused(refusal)) = Confirm::decode(&body)
+    {
+        transport.on_refusal(addr, Some(dialler), false, &refusal);
+    }
+    handshake.send_last(&[]).await;
+}
+
 async fn receive_hello(
     handshake: &mut HandshakeIo,
 ) -> Result<(Hello, Option<Origin>), HandshakeFailure> {
@@ -571,7 +601,12 @@ async fn reply_to_hello<'a>(
     let config = &transport.config;
     let versions = config.versions;
     let target = if asks_for_relay(&hello) { hello.expects.take() } else { None };
-    let checked = check(transport, &handshake, &hello, history.as_ref());
+    let checked = match check(transport, &handshake, &hello, history.as_ref()) {
+        Ok(found) => {
+            transport.check_name_is_free(&hello.node, hello.advertise).await.map(|()| found)
+        }
+        refused => refused,
+    };
     let (version, channel) = match checked {
         Ok(found) => found,
         Err(refusal) => {
@@ -587,7 +622,7 @@ async fn reply_to_hello<'a>(
             version,
             node: config.node.clone(),
             advertise: transport.advertise,
-            capabilities: Capabilities::OURS,
+            capabilities: transport.capabilities(),
             window: window(transport, spec),
         })
         .encode_from(versions, origin(transport).as_ref())
@@ -600,7 +635,7 @@ async fn reply_to_hello<'a>(
                 *relayed =
                     reply_as_relay(transport, handshake, &hello.node, &target, &message).await;
             }
-            None => handshake.send_last(&message).await,
+            None => reply_to_contact(transport, handshake, addr, hello.node, &message).await,
         }
         return;
     };
@@ -693,11 +728,15 @@ fn check(
     if certificate_fits && hello.cluster == config.cluster {
         transport.check_history(&hello.node, history)?;
     }
+    // Two replaced machines may have met each other. The dialler then refuses this node, and must not stop first.
+    let may_be_replacement = hello.purpose == Purpose::Contact
+        && hello.capabilities.keeps_name()
+        && !transport.capabilities().keeps_name();
     let version = Acceptor {
         versions: config.versions,
         cluster: &config.cluster,
         node: &config.node,
-        latest: transport.latest_incarnation(&hello.node.name),
+        latest: transport.latest_incarnation(&hello.node.name).filter(|_| !may_be_replacement),
         certificate_fits,
     }
     .check(hello)

@@ -59,6 +59,12 @@ impl Capabilities {
     /// Support for Raft requests that name the last recovery which their sender knows.
     #[doc(hidden)]
     pub const RECOVERIES: u64 = 8;
+    /// Set while members must refuse later incarnations of the sender.
+    pub(crate) const KEEPS_NAME: u64 = 16;
+
+    pub(crate) fn keeps_name(self) -> bool {
+        self.0 & Self::KEEPS_NAME != 0
+    }
 
     /// The capabilities that both sides have.
     #[must_use]

@@ -55,6 +55,7 @@
 //! - [`tls`], [`certs`], `credentials`, `expiry`: authentication, reloading and certificate expiry
 //! - [`policy`], `revocation`, `trust`: what a member may do, and which nodes are excluded
 //! - `history`: [`History`], which tells two foundings of one cluster apart
+//! - `name_conflict`: which of two running processes has a name
 //! - [`fault`]: fault injection
 
 mod backoff;
@@ -83,6 +84,7 @@ mod hold;
 mod idle;
 mod link;
 mod log_once;
+mod name_conflict;
 pub mod network;
 mod outbox;
 mod payload;

@@ -24,6 +24,7 @@ use crate::{
     event::PeerEvent,
     frame::ServiceId,
     log_once::LogOnce,
+    name_conflict::OwnName,
     network::BoxFuture,
     peer::{Peer, PeerOwner},
     refusal::{Refusal, RefusalCode},
@@ -78,6 +79,7 @@ pub(crate) struct TransportState {
     /// The latest incarnation seen per name. Entries outlive the peers, so that an old incarnation
     /// cannot reconnect.
     latest: Mutex<BTreeMap<NodeName, Incarnation>>,
+    pub(crate) own_name: OwnName,
     pub(crate) admission: RwLock<Option<Admission>>,
     pub(crate) next_connection: AtomicU64,
     /// Traffic of connections that ended, per channel.
@@ -124,6 +126,7 @@ impl TransportState {
             events: broadcast::Sender::new(EVENTS_MAX),
             peers: RwLock::new(BTreeMap::new()),
             latest: Mutex::new(BTreeMap::new()),
+            own_name: OwnName::default(),
             admission: RwLock::new(None),
             next_connection: AtomicU64::new(1),
             retired,
@@ -189,6 +192,9 @@ impl TransportState {
         refusal: &Refusal,
     ) {
         self.counters().refused(refusal.code);
+        if !by_us {
+            self.own_name.on_refused(refusal);
+        }
         // Warn only once, because a refused node retries about every two seconds.
         if self.refusals.lock().is_due((addr.ip(), refusal.code)) {
             tracing::warn!(%addr, ?peer, by_us, reason = %refusal, "handshake refused");

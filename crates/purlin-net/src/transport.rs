@@ -199,6 +199,19 @@ impl Transport {
         *self.inner.env.trust.histories.established.lock() = established_at;
     }
 
+    /// Sets whether members refuse a later process with this node's name while this one replies.
+    #[doc(hidden)]
+    pub fn set_keeps_name(&self, keeps_name: bool) {
+        self.inner.own_name.is_kept.store(keeps_name, Ordering::Relaxed);
+    }
+
+    /// Whether a member has refused this node, because a running process keeps its name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_name_refused(&self) -> bool {
+        self.inner.own_name.is_refused.load(Ordering::Relaxed)
+    }
+
     /// Returns up to 64 nodes that presented another history in the last 30 s, sorted by name.
     #[must_use]
     pub fn foreign_nodes(&self) -> Vec<ForeignNode> {
@@ -257,7 +270,7 @@ impl Transport {
         deadline: Deadline,
     ) -> Result<Contact, ContactError> {
         let remaining = deadline.remaining(self.inner.now()).unwrap_or_default();
-        let asked = tokio::time::timeout(remaining, dial::contact(&self.inner, addr));
+        let asked = tokio::time::timeout(remaining, dial::contact(&self.inner, addr, None));
         let cause = match asked.await {
             Ok(Ok(contact)) => return Ok(contact),
             Ok(Err(cause)) => cause,

@@ -8,6 +8,7 @@ mod guards;
 mod history;
 mod known_members;
 mod lifecycle;
+mod name_conflict;
 mod network;
 mod notify;
 mod services;

@@ -10,7 +10,7 @@ use purlin_host::GroupMembers;
 use purlin_net::policy::Action;
 use tokio::time::Instant;
 
-use super::{Catalogue, MAIN, record::Record, votes::Opener};
+use super::{Catalogue, MAIN, record::Record};
 
 /// A node stops waiting if none of its groups has been adding a member for this long. They may have no
 /// majority, or their moves may be switched off.
@@ -48,10 +48,9 @@ impl Catalogue {
     pub(super) async fn expected_votes(
         &self,
         growth: &mut Growth,
-        openers: &[Opener],
         outdated: Vec<String>,
     ) -> Vec<String> {
-        let (copy, mut groups) = (self.copy(), self.growing_groups(openers));
+        let (copy, mut groups) = (self.copy(), self.growing_groups());
         groups.extend(outdated);
         let position =
             |group: &String| (group.clone(), copy.groups.get(group).map(|it| it.position));
@@ -66,7 +65,7 @@ impl Catalogue {
     }
 
     /// Lists the groups that lack a voter which this node can be.
-    fn growing_groups(&self, openers: &[Opener]) -> Vec<String> {
+    fn growing_groups(&self) -> Vec<String> {
         let (me, raft, copy, wanted) = (&self.0.me, &self.0.raft, self.copy(), self.wanted());
         if !self.0.rpc.rpc().authorizer().allows(me, Action::Vote) {
             return Vec::new();
@@ -76,9 +75,7 @@ impl Catalogue {
             wanted.iter().any(|(name, it)| name == group && it.step[0].len() < it.size)
         };
         let is_expected = |group: &str, record: &Record| match self.owner(group) {
-            Some(GroupMembers::Main) => {
-                main.votes && (raft.is_open(group) || openers.iter().any(|open| open(group)))
-            }
+            Some(GroupMembers::Main) => main.votes && self.open_group(group),
             Some(GroupMembers::Balancer) => {
                 let sizes = self.0.shard_sizes.get().filter(|it| it.is_host);
                 let size = sizes.and_then(|it| (it.wanted)(group));

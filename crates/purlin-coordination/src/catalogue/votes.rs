@@ -144,7 +144,7 @@ impl Catalogue {
         open: &BTreeMap<String, Replica>,
     ) {
         let (me, raft, copy) = (&self.0.me, &self.0.raft, self.copy());
-        let (openers, before) = (self.0.openers.lock().clone(), self.0.votes.borrow().clone());
+        let (opener_count, before) = (self.0.openers.lock().len(), self.0.votes.borrow().clone());
         let listed = copy.groups.iter().filter(|(group, it)| it.lists(me) && !raft.is_ended(group));
         let mut groups =
             Vec::from_iter(listed.map(|(group, _)| group.clone()).chain([MAIN.to_owned()]));
@@ -156,7 +156,7 @@ impl Catalogue {
             _ if group == MAIN => {
                 checks.main.is_none_or(|known| known.is_some() && known != log(MAIN))
             }
-            _ if !raft.is_open(group) && !openers.iter().any(|open| open(group)) => false,
+            _ if !self.open_group(group) => false,
             None => log(group).is_none(),
             recorded => recorded != log(group) || !before.is_checked || waiting.contains(group),
         });
@@ -224,14 +224,14 @@ impl Catalogue {
         // A node begins again, like one that has just started, if a recovery has excluded its logs or has
         // brought back a group whose loss let it be ready.
         let is_excluded = replicas.get(MAIN).is_some_and(|it| it.is_excluded);
+        self.keep_name_if_voter(checks.main.filter(|_| !is_excluded), open);
         let lost_before = std::mem::replace(&mut checks.lost, votes.lost.clone());
         if is_excluded || lost_before.iter().any(|it| !votes.lost.contains(it)) {
             (checks.growth, checks.settled_with) = (Growth::default(), None);
         }
-        if !is_excluded && checks.settled_with != Some(openers.len()) {
-            votes.expected =
-                Box::pin(self.expected_votes(&mut checks.growth, &openers, outdated)).await;
-            checks.settled_with = votes.is_settled().then_some(openers.len());
+        if !is_excluded && checks.settled_with != Some(opener_count) {
+            votes.expected = Box::pin(self.expected_votes(&mut checks.growth, outdated)).await;
+            checks.settled_with = votes.is_settled().then_some(opener_count);
         }
         self.0.votes.send_if_modified(|known| {
             // A recovery has overtaken this check.
@@ -239,9 +239,16 @@ impl Catalogue {
                 return false;
             }
             // A capability that has started meanwhile may have more groups.
-            votes.is_checked = self.0.openers.lock().len() == openers.len();
+            votes.is_checked = self.0.openers.lock().len() == opener_count;
             std::mem::replace(known, votes) != *known
         });
+    }
+
+    /// A voter keeps its name only once the leader of `main` has confirmed it. Before that, it may be a
+    /// replaced machine, which its replacement must supersede. `main` is that of [`VoteChecks`].
+    fn keep_name_if_voter(&self, main: Option<Option<u64>>, open: &BTreeMap<String, Replica>) {
+        let is_voter = main.is_some_and(|log| log.is_some() || open.values().any(|it| it.votes));
+        self.0.rpc.transport().set_keeps_name(is_voter);
     }
 
     /// Whether this node regains its votes after the loss of its disk, or has just done so.

@@ -9,13 +9,13 @@ fn history(numbers: &[u64]) -> History {
     History::new(numbers.iter().copied()).unwrap()
 }
 
-fn with_history(name: &str, incarnation: u64, numbers: &[u64]) -> TransportConfig {
+pub(crate) fn with_history(name: &str, incarnation: u64, numbers: &[u64]) -> TransportConfig {
     let mut config = config(name, incarnation);
     config.history = History::new(numbers.iter().copied());
     config
 }
 
-async fn contact(from: &Transport, to: &Transport) -> Result<(), Cause> {
+pub(crate) async fn contact(from: &Transport, to: &Transport) -> Result<(), Cause> {
     let deadline = Deadline::after(from.clock().now(), PATIENCE);
     from.contact(to.local_addr(), deadline).await.map(drop).map_err(|error| error.cause)
 }

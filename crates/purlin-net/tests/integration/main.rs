@@ -11,6 +11,7 @@ mod datagrams;
 mod fuzz_decoders;
 mod history;
 mod killed;
+mod name_conflict;
 mod overlay;
 mod peers;
 mod rpc;

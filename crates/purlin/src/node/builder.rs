@@ -292,6 +292,7 @@ impl NodeBuilder {
             transport_config(&config, id.clone(), tls, gossip, self.channels);
         transport_config.network = network;
         if let Some(data) = &data {
+            super::name_conflict::check_not_marked(data)?;
             let has_voters = !config.settings.list("raft.voters").is_empty();
             transport_config.history = history::load(data)?;
             transport_config.has_earlier_data = history::has_earlier_data(data, has_voters)?;

@@ -103,6 +103,7 @@ impl Node {
 
     /// Stops all processes and services and closes all connections. Runs after the node has left.
     async fn stop_services(&self) {
+        super::name_conflict::mark_if_refused(self).await;
         let ShutdownReport { killed, stuck, .. } = self.host().stop(PROCESS_STOP_TIMEOUT).await;
         if killed + stuck > 0 {
             tracing::warn!(killed, stuck, "some processes did not stop in time");

@@ -23,13 +23,13 @@ pub enum Stop {
     Drained,
     /// A second signal arrived before the drain finished. Accepted work may be lost.
     AtOnce,
-    /// A newer incarnation took this node's name, so this node has shut down.
+    /// Another process has this node's name, so this node has shut down.
     Superseded,
 }
 
 impl Node {
     /// Runs until Ctrl-C or SIGTERM, then drains. A second signal makes it return immediately. Also
-    /// returns when another caller has drained the node, or when a newer incarnation has taken its
+    /// returns when another caller has drained the node, or when another process has its
     /// name.
     ///
     /// SIGHUP reloads the certificates and gossip keys, like [`Node::reload_credentials`], and the
@@ -93,7 +93,7 @@ impl Node {
             () = signals.next(self) => true,
             () = self.stop_requested() => false,
             () = self.cluster().superseded() => {
-                tracing::error!(node = %self.id(), "a newer incarnation has taken this node's name; shutting down");
+                tracing::error!(node = %self.id(), "another process has this node's name; shutting down");
                 self.shutdown().await;
                 return Ok(Stop::Superseded);
             }

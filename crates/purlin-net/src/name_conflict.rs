@@ -1,0 +1,75 @@
+//! Keeps a second process from taking the name of a working voter.
+//!
+//! The later of two incarnations normally wins. But a replaced machine that starts again is later than its
+//! replacement, and so is a node that was given a wrong name. So a member that meets a later incarnation at another
+//! address first contacts the earlier one. It refuses the later one if the earlier one replies, and keeps its name.
+
+use std::{
+    net::SocketAddr,
+    sync::atomic::{AtomicBool, Ordering},
+};
+
+use purlin_core::NodeId;
+use tokio::time::timeout;
+
+use crate::{
+    dial,
+    handshake::Capabilities,
+    refusal::{Refusal, RefusalCode},
+    state::TransportState,
+};
+
+/// The end of the refusal's text. The refused node recognises it, so it must not change.
+const IN_USE: &str = "is running, and keeps its name";
+
+/// The state of this node's own name.
+#[derive(Debug, Default)]
+pub(crate) struct OwnName {
+    /// Whether members refuse later incarnations while this one runs.
+    pub(crate) is_kept: AtomicBool,
+    /// Whether a member has refused this node, because another process keeps the name.
+    pub(crate) is_refused: AtomicBool,
+}
+
+impl OwnName {
+    /// Handles a peer's refusal of this node.
+    pub(crate) fn on_refused(&self, refusal: &Refusal) {
+        if refusal.code == RefusalCode::Superseded && refusal.detail.ends_with(IN_USE) {
+            self.is_refused.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
+impl TransportState {
+    /// Returns what this node presents in a handshake.
+    pub(crate) fn capabilities(&self) -> Capabilities {
+        match self.own_name.is_kept.load(Ordering::Relaxed) {
+            true => Capabilities(Capabilities::OURS.0 | Capabilities::KEEPS_NAME),
+            false => Capabilities::OURS,
+        }
+    }
+
+    /// Refuses the authenticated `node`, which listens at `addr`, if an earlier incarnation keeps its name.
+    pub(crate) async fn check_name_is_free(
+        &self,
+        node: &NodeId,
+        addr: SocketAddr,
+    ) -> Result<(), Refusal> {
+        let peer = self.peers.read().get(&node.name).cloned();
+        let may_run =
+            |it: &crate::Peer| node.supersedes(it.node()) && it.address() != addr && !it.is_down();
+        // A cluster with voters has a history.
+        let Some(peer) = peer.filter(|it| may_run(it) && self.history().is_some()) else {
+            return Ok(());
+        };
+        let (earlier, at) = (peer.node(), peer.address());
+        // A frozen node must not make the handshake of its replacement time out.
+        let within = self.config.reconnect.connect_within / 3;
+        match timeout(within, dial::contact(self, at, Some(earlier.clone()))).await {
+            Ok(Ok(contact)) if contact.capabilities.keeps_name() => {
+                Err(Refusal::new(RefusalCode::Superseded, format!("{earlier} at {at} {IN_USE}")))
+            }
+            _ => Ok(()),
+        }
+    }
+}
