@@ -4,7 +4,7 @@
 //! decides its members, and the record follows it. Decision 23 gives the reasons.
 //!
 //! - `record`, `copy`: the stored formats; `keeper`: keeps the copy and the records current
-//! - `founding`: no group starts empty while a record of it exists
+//! - `founding`: no group starts empty while a record of it exists; `write_back`: also after a recovery
 //! - `votes`: which of this node's votes are not restored, for readiness; `growth`: which it is about to get
 //! - `survey`: asks the members for their logs; `majority` and `recovery` draw pure conclusions from it
 //! - `links`: tests the links that a stop relies on
@@ -33,6 +33,7 @@ mod survey;
 #[cfg(test)]
 mod tests;
 mod votes;
+mod write_back;
 
 use std::{
     collections::BTreeMap,
@@ -75,6 +76,7 @@ pub(crate) use self::{
     links::LINKS_METHOD,
     settings::AUTOPILOT_KEY,
     survey::{RECOVER_METHOD, SURVEY_METHOD},
+    write_back::WRITE_BACK_METHOD,
 };
 
 /// The group that every cluster with voters has. It holds keys, locks, elections and the catalogue.
@@ -192,6 +194,7 @@ impl Catalogue {
         raft.set_registrar(Box::new(founding::Hooks(Arc::downgrade(&catalogue.0))));
         catalogue.serve()?;
         catalogue.serve_links()?;
+        catalogue.serve_write_back()?;
         Ok(catalogue)
     }
 
@@ -248,6 +251,21 @@ impl Catalogue {
     #[must_use]
     pub fn recoveries(&self, group: &str) -> u32 {
         self.0.raft.stored_replicas(&[group.to_owned()]).get(group).map_or(0, |it| it.recoveries)
+    }
+
+    /// Whether this node keeps the record of `group` because it sends requests to it. Shards have their own table.
+    fn uses(&self, group: &str) -> bool {
+        let raft = &self.0.raft;
+        group != MAIN
+            && !group.starts_with(Raft::PLACED_PREFIX)
+            && raft.is_open(group)
+            && !raft.is_ended(group)
+    }
+
+    fn reachable_others(&self) -> Vec<NodeName> {
+        let view = self.0.rpc.cluster().view();
+        let others = view.members.iter().filter(|it| it.is_reachable() && it.id != view.me);
+        others.map(|it| it.name().clone()).collect()
     }
 
     fn lists_this_node(&self) -> bool {

@@ -170,6 +170,11 @@ impl Catalogue {
         logs: BTreeMap<NodeName, u64>,
     ) -> Result<bool, KvError> {
         let (key, history) = (record::key(group), self.history());
+        // Shards get new names after a recovery.
+        let may_be_lost = self.last_recovery() > 0 && !group.starts_with(Raft::PLACED_PREFIX);
+        if may_be_lost && !self.write_back(Some(group)).await {
+            return Ok(false);
+        }
         let entry = self.kv().get(&key).await?.entry;
         if let Some(entry) = &entry {
             let Some(known) = Record::decode(&String::from_utf8_lossy(&entry.value)) else {

@@ -35,7 +35,7 @@ const LINEARIZABLE_EVERY: u32 = 10;
 const CONFIRM_WITHIN: Duration = Duration::from_millis(300);
 
 impl Catalogue {
-    /// Never returns. A node without a log reads the catalogue once, and then sends nothing.
+    /// Never returns. A node without a log reads the catalogue at its start, and then only to get a record that it lacks.
     pub(super) async fn keep(&self, main: &Group<Coordination>) {
         let (mut checks, mut stale_rounds) = (VoteChecks::default(), BTreeMap::new());
         let mut was_read = false;
@@ -45,7 +45,12 @@ impl Catalogue {
             }
             let replicas = self.0.raft.replicas();
             let expects_votes = !self.0.votes.borrow().expected.is_empty();
-            if !was_read || expects_votes || !replicas.is_empty() || self.lists_this_node() {
+            if !was_read
+                || expects_votes
+                || !replicas.is_empty()
+                || self.lists_this_node()
+                || self.lacks_used_record()
+            {
                 // A member needs no majority to see a change, once it has caught up.
                 let is_member =
                     main.is_member() && replicas.get(MAIN).is_some_and(|it| !it.is_excluded);
@@ -69,6 +74,10 @@ impl Catalogue {
             let is_busy = self.may_use_main() && !self.0.votes.borrow().is_settled();
             sleep(if is_busy { BUSY_PAUSE } else { IDLE_PAUSE }).await;
         }
+    }
+
+    fn lacks_used_record(&self) -> bool {
+        self.0.raft.names().iter().any(|group| self.uses(group) && !self.has_record(group))
     }
 
     pub(super) fn may_use_main(&self) -> bool {

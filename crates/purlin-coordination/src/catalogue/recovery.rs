@@ -200,6 +200,12 @@ impl Catalogue {
         let (growing, others): (Vec<_>, Vec<_>) =
             steps.iter().partition(|it| it.group != MAIN && self.has_own_members(&it.group));
         let mut failures = self.recover_on_each(recoveries(&others)).await;
+        if others.iter().any(|it| it.group == MAIN && it.remedy.new_voter().is_some())
+            && !failures.contains_key(MAIN)
+        {
+            // A member that fails here is asked again before its group is founded.
+            self.write_back(None).await;
+        }
         let wanted = growing.iter().filter_map(|it| {
             let size = self.former_size(&it.group, it.voters.len());
             let voters = [it.remedy.new_voter()?.clone()].into();

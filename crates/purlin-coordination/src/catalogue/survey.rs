@@ -140,9 +140,10 @@ impl Catalogue {
     fn report(&self, mut groups: Vec<String>) -> Report {
         let (copy, raft, mut records) = (self.copy(), &self.0.raft, BTreeMap::new());
         if groups.is_empty() {
-            // A node outside `main` updates only the records that list it.
-            let own =
-                copy.groups.iter().filter(|(_, it)| it.lists(&self.0.me) || raft.has_log(MAIN));
+            // On a node outside `main`, the other records may be those of removed groups.
+            let own = copy.groups.iter().filter(|(group, it)| {
+                it.lists(&self.0.me) || raft.has_log(MAIN) || self.uses(group)
+            });
             records.extend(own.map(|(group, record)| (group.clone(), record.encode())));
             groups = raft.names().into_iter().chain(records.keys().cloned()).collect();
             groups.sort();
@@ -203,10 +204,7 @@ impl Catalogue {
         groups: Vec<String>,
     ) -> Survey {
         let (rpc, mut survey) = (&self.0.rpc, Survey::default());
-        let mut nodes = nodes.unwrap_or_else(|| {
-            let view = rpc.cluster().view();
-            view.members.iter().filter(|it| it.is_reachable()).map(|it| it.name().clone()).collect()
-        });
+        let mut nodes = nodes.unwrap_or_else(|| self.reachable_others().into_iter().collect());
         nodes.remove(&self.0.me);
         for (node, reply) in
             rpc.call_each(nodes.into_iter().collect(), SURVEY, &groups, SURVEY_WITHIN).await
@@ -225,11 +223,9 @@ impl Catalogue {
 
     /// Announces a recovery to the reachable members. The others learn of it from their next request to a group.
     pub(super) async fn announce_recovery(&self) {
-        let (rpc, view) = (&self.0.rpc, self.0.rpc.cluster().view());
+        let (rpc, others) = (&self.0.rpc, self.reachable_others());
         let at = rpc.clock().wall().as_millis().max(self.last_recovery() + 1);
         self.expect_recovery(at).await;
-        let others = view.members.iter().filter(|it| it.is_reachable() && it.id != view.me);
-        let others = others.map(|it| it.name().clone()).collect();
         drop(rpc.call_each(others, RECOVER, &(at, RecoveryParts::new()), SURVEY_WITHIN).await);
     }
 

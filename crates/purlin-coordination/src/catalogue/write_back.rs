@@ -1,0 +1,48 @@
+//! Makes the members write back the records that a recovery of `main` has lost.
+//!
+//! A node with a log does that within a second, but one without a log does not poll `main`. And neither a
+//! recovery nor a founder may act on a missing record before then, or a lost store starts empty unreported.
+
+use std::{sync::Arc, time::Duration};
+
+use purlin_net::rpc::{Method, Rejection, ServeError};
+use tokio::time::timeout;
+
+use super::Catalogue;
+
+pub(crate) const WRITE_BACK_METHOD: &str = "purlin-catalogue.write-back";
+/// The request names one group, or none for all. The reply says whether `main` now has what the receiver knows.
+const WRITE_BACK: Method<Option<String>, bool> = Method::new(WRITE_BACK_METHOD);
+const WRITE_WITHIN: Duration = Duration::from_secs(2);
+const REPLY_WITHIN: Duration = Duration::from_secs(3);
+
+impl Catalogue {
+    pub(super) fn serve_write_back(&self) -> Result<(), ServeError> {
+        let weak = Arc::downgrade(&self.0);
+        self.0.rpc.serve(WRITE_BACK, move |_, group| {
+            let catalogue =
+                weak.upgrade().map(Self).ok_or_else(|| Rejection::new("the node stopped"));
+            async move { Ok(catalogue?.write_back_here(group.as_deref()).await) }
+        })
+    }
+
+    /// Asks all reachable members to write back the record of `group`, or all records. Returns `false` if one
+    /// has replied that it could not.
+    #[purlin_macros::compiled_once]
+    pub(super) async fn write_back(&self, group: Option<&str>) -> bool {
+        let request = group.map(str::to_owned);
+        let (replies, is_written) = tokio::join!(
+            self.0.rpc.call_each(self.reachable_others(), WRITE_BACK, &request, REPLY_WITHIN),
+            self.write_back_here(group)
+        );
+        is_written && replies.into_iter().all(|(_, reply)| reply.unwrap_or(true))
+    }
+
+    async fn write_back_here(&self, group: Option<&str>) -> bool {
+        if !self.may_use_main() || group.is_some_and(|it| !self.has_record(it)) {
+            return true;
+        }
+        self.0.kv.get().is_some()
+            && matches!(timeout(WRITE_WITHIN, self.refresh(false)).await, Ok(Ok(())))
+    }
+}
