@@ -5,7 +5,10 @@ use std::{
     time::Duration,
 };
 
-use purlin_api::cluster::{self, ForgottenReport, RetireReport};
+use purlin_api::{
+    cluster::{self, ForgottenReport, RetireReport},
+    raft,
+};
 use purlin_command::{Client, CommandResult, Failure, Output, members::Members};
 use serde_json::json;
 
@@ -109,7 +112,20 @@ pub(crate) async fn unlist(
     for (member, reason) in &report.unconfirmed {
         output.note(&format!("{member} may still list {name}: {reason}"));
     }
+    warn_if_weak(client, name, output).await;
     Ok(report)
+}
+
+/// Warns if the cluster tolerates no failure without `name`, which may have the only copy of a group.
+async fn warn_if_weak(client: &Client, name: &str, output: &mut Output) {
+    // The node may run an earlier release or no Raft.
+    let Ok(report) = client.call(raft::GetAutopilot::new(), ()).await else { return };
+    let advice = match report.failures_tolerated {
+        None => format!("keep the data directory of {name}, and see `purlin status`"),
+        Some(0) => "stop no other node".to_owned(),
+        Some(_) => return,
+    };
+    output.note(&format!("the cluster tolerates {}: {advice}", report.tolerance()));
 }
 
 /// Reports a failure that followed a successful step of the removal.

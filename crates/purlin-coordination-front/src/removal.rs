@@ -92,6 +92,10 @@ pub(crate) async fn retire(
     } else if !is_marked && result.is_ok() {
         drop(catalogue.mark(name, Mark::Removal, REMOVAL_MARK_FOR).await);
     }
+    if result.as_ref().is_ok_and(|it| it.remaining.is_empty()) {
+        // If this fails, the hold expires.
+        drop(catalogue.unmark(name, Mark::Stop).await);
+    }
     result
 }
 
