@@ -23,14 +23,14 @@ const STORES: [(&str, &str, &str); 5] = [
 ];
 
 /// Runs a command on `node` with the admin token. Returns its exit code and all that it printed.
-fn run(cluster: &Cluster, node: u16, line: &str) -> (Option<i32>, String) {
+pub(crate) fn run(cluster: &Cluster, node: u16, line: &str) -> (Option<i32>, String) {
     let token = cluster.dir().join("admin.token");
     let words = Vec::from_iter(line.split(' ').chain(["--token-file", token.to_str().unwrap()]));
     let (code, out, err) = cluster.run_on(node, &words);
     (code, out + &err)
 }
 
-fn wait_for(cluster: &Cluster, node: u16, line: &str, code: i32, text: &str) {
+pub(crate) fn wait_for(cluster: &Cluster, node: u16, line: &str, code: i32, text: &str) {
     let holds =
         || Some(run(cluster, node, line)).filter(|it| it.0 == Some(code) && it.1.contains(text));
     let what = format!("`{line}` ends with {code} and prints {text:?}");
@@ -39,7 +39,7 @@ fn wait_for(cluster: &Cluster, node: u16, line: &str, code: i32, text: &str) {
     });
 }
 
-fn filled(nodes: u16) -> Cluster {
+pub(crate) fn filled(nodes: u16) -> Cluster {
     let cluster = Cluster::start(nodes);
     let stores = ["shards create orders --count 2", "table create people --key id"];
     stores
@@ -49,7 +49,7 @@ fn filled(nodes: u16) -> Cluster {
     cluster
 }
 
-fn assert_has_all_data(cluster: &Cluster, node: u16) {
+pub(crate) fn assert_has_all_data(cluster: &Cluster, node: u16) {
     STORES.into_iter().for_each(|(_, read, text)| wait_for(cluster, node, read, 0, text));
 }
 
@@ -70,7 +70,7 @@ fn set_first_voters(cluster: &Cluster, node: u16, voters: &str) {
     .unwrap();
 }
 
-fn wait_until_ready(cluster: &Cluster, node: u16) {
+pub(crate) fn wait_until_ready(cluster: &Cluster, node: u16) {
     let is_ready = || {
         get_json(cluster.http_port + node - 1, "/v1/health/ready")
             .filter(|it| it["status"] == "ready")
@@ -430,35 +430,6 @@ fn a_node_without_a_majority_sends_the_waiters_of_a_lock_elsewhere() {
 }
 
 #[test]
-fn lost_nodes_that_return_stop_a_scope_that_the_survivor_has_founded_again() {
-    let mut cluster = Cluster::start(3);
-    cluster.signal(3, Signal::SIGKILL);
-    wait_for(&cluster, 1, "eventstore append order-7 Lost {}", 0, "");
-    [1, 2].into_iter().for_each(|node| cluster.signal(node, Signal::SIGKILL));
-    cluster.start_node(3);
-    wait_for(&cluster, 3, "recover --lost n1,n2 --yes-lose", 0, "group main");
-    wait_for(&cluster, 3, "eventstore append order-7 Kept {}", 0, "");
-    for node in [1, 2] {
-        cluster.start_node(node);
-    }
-    for node in [1, 2] {
-        wait_for(
-            &cluster,
-            node,
-            "status",
-            1,
-            &format!("n{node}: group purlin.events.default has stopped"),
-        );
-    }
-    wait_for(&cluster, 3, "recover --yes-lose", 0, "purlin.events.default");
-    wait_for(&cluster, 3, "status", 0, "tolerates 1 failure");
-    for node in 1..=3 {
-        wait_for(&cluster, node, "eventstore read", 0, "Kept");
-        assert!(!run(&cluster, node, "eventstore read").1.contains("Lost"));
-    }
-}
-
-#[test]
 fn a_recovery_does_not_call_a_shard_without_a_copy_recovered() {
     let cluster = Cluster::start(3);
     wait_for(&cluster, 1, "shards create orders --count 3 --replicas 1", 0, "");
@@ -683,4 +654,62 @@ fn a_scope_whose_voters_are_all_gone_is_an_error_until_a_recovery_starts_it_empt
     wait_for(&cluster, 4, "autopilot status", 0, "purlin.events.default has no caught-up majority");
     wait_for(&cluster, 4, "recover --lost n1,n2,n3 --yes-lose", 0, "");
     wait_for(&cluster, 4, "eventstore append order-7 Kept {}", 0, "");
+}
+
+#[test]
+fn forgetting_the_node_with_the_only_copy_of_a_shard_warns_of_that() {
+    let cluster = with_shard_on_n3();
+    cluster.signal(3, Signal::SIGKILL);
+    cluster.wait_for_state(1, "n3", "down", TIMEOUT);
+    let (code, text) = run(&cluster, 1, "forget n3");
+    assert!(code == Some(0) && text.contains("keep the data directory of n3"), "{text}");
+}
+
+#[test]
+fn a_hold_ends_with_the_removal_of_its_node() {
+    let cluster = Cluster::start(3);
+    wait_for(&cluster, 1, "safe-to-stop n3 --hold 10m", 0, "reserved");
+    wait_for(&cluster, 1, "drain n3 --remove", 0, "");
+    let (code, text) = run(&cluster, 1, "safe-to-stop n2");
+    assert!(code == Some(1) && !text.contains("n3"), "{text}");
+}
+
+/// Returns a cluster in which only n4, which has no log, knows of a scope. n1 and n2 are lost, and n3 is down.
+fn with_scope_known_to_n4() -> Cluster {
+    let mut cluster = Cluster::start(4);
+    for line in ["autopilot off", "raft members main --voters n1,n2,n3"] {
+        wait_for(&cluster, 1, line, 0, "");
+    }
+    wipe(&cluster, 4);
+    set_first_voters(&cluster, 4, "n1,n2,n3");
+    cluster.start_node(4);
+    wait_until_ready(&cluster, 4);
+    cluster.signal(3, Signal::SIGKILL);
+    wait_for(&cluster, 4, "eventstore append order-7 Lost {}", 0, "");
+    let copy = || fs::read_to_string(cluster.dir().join("n4/data/catalogue")).ok();
+    let has_record = || copy().filter(|it| it.contains("groups/purlin.events.default"));
+    wait_until_or("n4 has the record", TIMEOUT, has_record, || cluster.logs());
+    [1, 2].into_iter().for_each(|node| wipe(&cluster, node));
+    cluster
+}
+
+#[test]
+fn a_recovery_reports_a_lost_scope_that_only_a_node_without_a_log_has_used() {
+    let mut cluster = with_scope_known_to_n4();
+    cluster.start_node(3);
+    wait_for(&cluster, 3, "recover --lost n1,n2", 1, "purlin.events.default: no copy survives");
+    let (code, text) = run(&cluster, 3, "recover --lost n1,n2 --yes-lose");
+    assert!(code == Some(0) && text.contains("starts EMPTY"), "{text}");
+    wait_for(&cluster, 4, "eventstore append order-7 Kept {}", 0, "");
+}
+
+#[test]
+fn a_scope_does_not_start_empty_when_the_node_that_has_used_it_returns_after_a_recovery() {
+    let mut cluster = with_scope_known_to_n4();
+    cluster.signal(4, Signal::SIGKILL);
+    cluster.start_node(3);
+    wait_for(&cluster, 3, "recover --lost n1,n2,n4 --yes-lose", 0, "");
+    cluster.start_node(4);
+    wait_for(&cluster, 3, "status", 1, "purlin.events.default");
+    wait_for(&cluster, 3, "recover --lost n1,n2 --yes-lose", 0, "starts EMPTY");
 }

@@ -40,6 +40,7 @@ mod raft_log;
 mod reference;
 mod released_paths;
 mod replicated;
+mod returning_nodes;
 mod review_records;
 mod revocation;
 mod rust_client;
