@@ -119,7 +119,8 @@ async fn serve(
             Ok(())
         }
         Stop::Superseded if node.transport().is_name_refused() => Err(Failure::NotDone(format!(
-            "a running voter is named {}: choose another name, or stop that machine first", node.id().name))),
+            "a running voter is named {}: choose another name or stop that machine, and then delete the file \
+             name-in-use in the data dir", node.id().name))),
         Stop::Superseded => {
             Err(Failure::NotDone("a later process has taken this node's name; if none runs, check that this clock is not behind".to_owned()))
         }

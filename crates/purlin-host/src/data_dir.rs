@@ -78,8 +78,8 @@ pub enum DataDirError {
     },
     /// At an earlier start, the members refused this node, because a working voter had its name.
     #[error(
-        "another machine was running under this node's name, so this one stays stopped: to use it instead, stop \
-         the other and delete {}",
+        "another machine was running under this node's name, so this one stays stopped: to start it, rename it or \
+         stop the other, and delete {}",
         path.display()
     )]
     NameInUse {

@@ -425,7 +425,9 @@ async fn exchange_hello(
     } else if let Err(refusal) = transport.accept_history(&welcome.node, history.as_ref()) {
         refusal
     } else if expects.is_none()
-        && let Err(refusal) = transport.check_name_is_free(&welcome.node, welcome.advertise).await
+        && let Err(refusal) = transport
+            .check_name_is_free(&welcome.node, welcome.advertise, welcome.capabilities)
+            .await
     {
         refusal
     } else {
@@ -602,9 +604,10 @@ async fn reply_to_hello<'a>(
     let versions = config.versions;
     let target = if asks_for_relay(&hello) { hello.expects.take() } else { None };
     let checked = match check(transport, &handshake, &hello, history.as_ref()) {
-        Ok(found) => {
-            transport.check_name_is_free(&hello.node, hello.advertise).await.map(|()| found)
-        }
+        Ok(found) => transport
+            .check_name_is_free(&hello.node, hello.advertise, hello.capabilities)
+            .await
+            .map(|()| found),
         refused => refused,
     };
     let (version, channel) = match checked {
@@ -728,15 +731,14 @@ fn check(
     if certificate_fits && hello.cluster == config.cluster {
         transport.check_history(&hello.node, history)?;
     }
-    // Two replaced machines may have met each other. The dialler then refuses this node, and must not stop first.
-    let may_be_replacement = hello.purpose == Purpose::Contact
-        && hello.capabilities.keeps_name()
-        && !transport.capabilities().keeps_name();
+    // This node may be a replaced machine at a seed address, and must not stop a working voter. If that voter
+    // accepts this node, it dials a channel next, and the incarnations are compared then.
+    let is_exempt = hello.purpose == Purpose::Contact && hello.capabilities.keeps_name();
     let version = Acceptor {
         versions: config.versions,
         cluster: &config.cluster,
         node: &config.node,
-        latest: transport.latest_incarnation(&hello.node.name).filter(|_| !may_be_replacement),
+        latest: transport.latest_incarnation(&hello.node.name).filter(|_| !is_exempt),
         certificate_fits,
     }
     .check(hello)

@@ -54,12 +54,16 @@ impl TransportState {
         &self,
         node: &NodeId,
         addr: SocketAddr,
+        capabilities: Capabilities,
     ) -> Result<(), Refusal> {
+        // A node that keeps its name has been admitted already. A cluster without a history has no voters.
+        if capabilities.keeps_name() || self.history().is_none() {
+            return Ok(());
+        }
         let peer = self.peers.read().get(&node.name).cloned();
         let may_run =
             |it: &crate::Peer| node.supersedes(it.node()) && it.address() != addr && !it.is_down();
-        // A cluster with voters has a history.
-        let Some(peer) = peer.filter(|it| may_run(it) && self.history().is_some()) else {
+        let Some(peer) = peer.filter(may_run) else {
             return Ok(());
         };
         let (earlier, at) = (peer.node(), peer.address());

@@ -41,6 +41,7 @@ fn an_empty_node_takes_the_name_of_a_voter_only_when_that_no_longer_replies() {
     assert!(refusal.contains("a running voter is named n3"), "{refusal}");
     assert_has_all_data(&cluster, 3);
     cluster.signal(3, Signal::SIGSTOP);
+    fs::remove_file(cluster.dir().join("other/name-in-use")).unwrap();
     let _replacement = cluster.sandbox.spawn(&line);
     wait_for(&cluster, 1, "safe-to-stop n2", 0, "safe to stop");
     cluster.signal(3, Signal::SIGKILL);

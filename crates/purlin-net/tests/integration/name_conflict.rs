@@ -42,3 +42,13 @@ async fn a_dialled_process_learns_of_its_refusal_although_it_knows_a_later_incar
     contact(&n1, &later).await.unwrap_err();
     until("the later process is refused", || later.is_name_refused()).await;
 }
+
+#[tokio::test]
+async fn outdated_nodes_at_the_seed_addresses_refuse_no_node_that_keeps_its_name() {
+    // n1 and n2 were frozen and replaced, and have resumed.
+    let [n1, _n2, replacement] = with_second_n2(true).await;
+    replacement.set_keeps_name(true);
+    contact(&replacement, &n1).await.unwrap();
+    n1.add_peer(node("n2", 20), refusing_addr()).unwrap();
+    contact(&replacement, &n1).await.unwrap();
+}

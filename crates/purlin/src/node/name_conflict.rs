@@ -1,7 +1,7 @@
 //! Keeps a node stopped after the members have refused it, because another process has its name.
 //!
-//! A service manager starts a replaced machine again and again. Without a mark, that machine would take the name
-//! back at the next restart of its replacement.
+//! A service manager starts such a node again and again. Without a mark, it would take the name at the next
+//! restart of the other process.
 
 use std::sync::Arc;
 
@@ -19,12 +19,10 @@ pub(super) fn check_not_marked(data: &DataDir) -> Result<(), DataDirError> {
     data.read(FILE)?.map_or(Ok(()), |_| Err(refusal(data)))
 }
 
-/// Marks the data dir if the members have refused this node's name. A data dir that has met no member gets no
-/// mark, because it may be a replacement that was started before the old machine was switched off.
+/// Marks the data dir if the members have refused this node's name.
 pub(super) async fn mark_if_refused(node: &Node) {
     if node.inner.transport.is_name_refused()
         && let Ok(data) = node.host().data_dir()
-        && super::known_members::has_met_any(data)
     {
         tracing::error!("{}", refusal(data));
         DataDir::store_if_open(&Arc::downgrade(data), FILE, String::new()).await;
