@@ -1,6 +1,6 @@
 //! The transport's configuration and its validation.
 
-use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use purlin_core::{ClusterName, NodeId, NodeName};
 
@@ -67,6 +67,9 @@ pub struct TransportConfig {
     /// Whether this node has data from before its start. Without a history, it is then refused by a
     /// cluster that was restored in its absence.
     pub has_earlier_data: bool,
+    /// The members' addresses before this node's start. A voter that still runs there keeps its name.
+    #[doc(hidden)]
+    pub stored_addresses: BTreeMap<NodeName, SocketAddr>,
     /// This node's name and incarnation.
     pub node: NodeId,
     /// Where to listen, TCP and UDP alike. Port 0 takes a free one.
@@ -118,6 +121,7 @@ impl TransportConfig {
             cluster,
             history: None,
             has_earlier_data: false,
+            stored_addresses: BTreeMap::new(),
             node,
             bind,
             advertise: None,

@@ -21,7 +21,7 @@ use crate::{
     handshake_io::{HandshakeFailure, HandshakeIo},
     history::History,
     link::{ConnectionNumber, LinkAction},
-    network::{BoxFuture, Stream},
+    network::Stream,
     peer::{LinkSlot, Peer, TieBreak},
     relay::{self, Tunnel},
     state::TransportState,
@@ -424,12 +424,6 @@ async fn exchange_hello(
         error.refusal()
     } else if let Err(refusal) = transport.accept_history(&welcome.node, history.as_ref()) {
         refusal
-    } else if expects.is_none()
-        && let Err(refusal) = transport
-            .check_name_is_free(&welcome.node, welcome.advertise, welcome.capabilities)
-            .await
-    {
-        refusal
     } else {
         transport.on_handshake(addr);
         return Ok(Ok(welcome));
@@ -454,29 +448,41 @@ fn tls_refusal(transport: &TransportState, error: &rustls::Error) -> Refusal {
     Refusal::new(RefusalCode::Certificate, certificate_fault::explain(error))
 }
 
-/// Identifies the node that listens at `addr`. With `expects`, it fails for any other node.
-///
-/// The future is boxed, because a contact without `expects` can make one with it.
-pub(crate) fn contact(
+/// Identifies the node that listens at `addr`.
+pub(crate) async fn contact(
     transport: &TransportState,
     addr: SocketAddr,
-    expects: Option<NodeId>,
-) -> BoxFuture<'_, Result<Contact, Cause>> {
-    Box::pin(async move {
-        let spec = &transport.config.channels[ChannelId::CONTROL.index()];
-        let mut handshake = start_tls(transport, connect(transport, addr).await?, spec)?;
-        let hello = hello(transport, Purpose::Contact, expects.clone());
-        let welcome = exchange_hello(transport, &mut handshake, addr, hello, expects)
-            .await?
-            .map_err(Cause::Handshake)?;
-        handshake.send_last(&Confirm::Go.encode(transport.config.versions)).await;
-        Ok(Contact {
-            node: welcome.node,
-            advertise: welcome.advertise,
-            version: welcome.version,
-            capabilities: welcome.capabilities,
-        })
-    })
+) -> Result<Contact, Cause> {
+    let (mut handshake, welcome) = begin_contact(transport, addr, transport.capabilities()).await?;
+    let Welcome { node, advertise, version, capabilities, .. } = welcome;
+    let versions = transport.config.versions;
+    if let Err(refusal) = transport.check_name_is_free(&node, advertise, capabilities).await {
+        transport.on_refusal(addr, Some(node), true, &refusal);
+        handshake.send_last(&Confirm::Refused(refusal.clone()).encode(versions)).await;
+        return Err(Cause::Handshake(refusal));
+    }
+    handshake.send_last(&Confirm::Go.encode(versions)).await;
+    Ok(Contact { node, advertise, version, capabilities })
+}
+
+/// As [`contact`], but neither side checks the other's name, because that check calls this function.
+pub(crate) async fn probe(transport: &TransportState, addr: SocketAddr) -> Result<Welcome, Cause> {
+    let exempt = Capabilities(Capabilities::OURS.0 | Capabilities::KEEPS_NAME);
+    let (mut handshake, welcome) = begin_contact(transport, addr, exempt).await?;
+    handshake.send_last(&Confirm::Go.encode(transport.config.versions)).await;
+    Ok(welcome)
+}
+
+async fn begin_contact(
+    transport: &TransportState,
+    addr: SocketAddr,
+    capabilities: Capabilities,
+) -> Result<(HandshakeIo, Welcome), Cause> {
+    let spec = &transport.config.channels[ChannelId::CONTROL.index()];
+    let mut handshake = start_tls(transport, connect(transport, addr).await?, spec)?;
+    let hello = Hello { capabilities, ..hello(transport, Purpose::Contact, None) };
+    let welcome = exchange_hello(transport, &mut handshake, addr, hello, None).await?;
+    Ok((handshake, welcome.map_err(Cause::Handshake)?))
 }
 
 /// Runs the handshake on an accepted socket, and establishes or refuses the connection.

@@ -60,20 +60,27 @@ impl TransportState {
         if capabilities.keeps_name() || self.history().is_none() {
             return Ok(());
         }
-        let peer = self.peers.read().get(&node.name).cloned();
-        let may_run =
-            |it: &crate::Peer| node.supersedes(it.node()) && it.address() != addr && !it.is_down();
-        let Some(peer) = peer.filter(may_run) else {
-            return Ok(());
-        };
-        let (earlier, at) = (peer.node(), peer.address());
+        let Some(at) = self.earlier_address(node).filter(|it| *it != addr) else { return Ok(()) };
         // A frozen node must not make the handshake of its replacement time out.
         let within = self.config.reconnect.connect_within / 3;
-        match timeout(within, dial::contact(self, at, Some(earlier.clone()))).await {
-            Ok(Ok(contact)) if contact.capabilities.keeps_name() => {
-                Err(Refusal::new(RefusalCode::Superseded, format!("{earlier} at {at} {IN_USE}")))
+        match timeout(within, Box::pin(dial::probe(self, at))).await {
+            Ok(Ok(it)) if node.supersedes(&it.node) && it.capabilities.keeps_name() => {
+                Err(Refusal::new(RefusalCode::Superseded, format!("{} at {at} {IN_USE}", it.node)))
             }
-            _ => Ok(()),
+            _ => {
+                // If all addresses have changed, the probes of both sides would otherwise outlast each contact.
+                self.stored_addresses.lock().remove(&node.name);
+                Ok(())
+            }
+        }
+    }
+
+    /// Returns where an earlier incarnation of `node` may be running.
+    fn earlier_address(&self, node: &NodeId) -> Option<SocketAddr> {
+        let peer = self.peers.read().get(&node.name).cloned();
+        match peer {
+            Some(peer) => (node.supersedes(peer.node()) && !peer.is_down()).then(|| peer.address()),
+            None => self.stored_addresses.lock().get(&node.name).copied(),
         }
     }
 }

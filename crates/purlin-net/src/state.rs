@@ -80,6 +80,8 @@ pub(crate) struct TransportState {
     /// cannot reconnect.
     latest: Mutex<BTreeMap<NodeName, Incarnation>>,
     pub(crate) own_name: OwnName,
+    /// Those of [`TransportConfig::stored_addresses`] that no probe has found outdated.
+    pub(crate) stored_addresses: Mutex<BTreeMap<NodeName, SocketAddr>>,
     pub(crate) admission: RwLock<Option<Admission>>,
     pub(crate) next_connection: AtomicU64,
     /// Traffic of connections that ended, per channel.
@@ -127,6 +129,7 @@ impl TransportState {
             peers: RwLock::new(BTreeMap::new()),
             latest: Mutex::new(BTreeMap::new()),
             own_name: OwnName::default(),
+            stored_addresses: Mutex::new(config.stored_addresses.clone()),
             admission: RwLock::new(None),
             next_connection: AtomicU64::new(1),
             retired,

@@ -270,7 +270,7 @@ impl Transport {
         deadline: Deadline,
     ) -> Result<Contact, ContactError> {
         let remaining = deadline.remaining(self.inner.now()).unwrap_or_default();
-        let asked = tokio::time::timeout(remaining, dial::contact(&self.inner, addr, None));
+        let asked = tokio::time::timeout(remaining, dial::contact(&self.inner, addr));
         let cause = match asked.await {
             Ok(Ok(contact)) => return Ok(contact),
             Ok(Err(cause)) => cause,

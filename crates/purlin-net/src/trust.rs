@@ -229,7 +229,7 @@ impl TransportState {
         let transport = Arc::clone(self);
         self.spawn(async move {
             let _permit = transport.dials.acquire().await;
-            let contact = crate::dial::contact(&transport, peer.address(), None);
+            let contact = crate::dial::contact(&transport, peer.address());
             // The handshake records the result.
             drop(tokio::time::timeout(transport.config.reconnect.connect_within, contact).await);
         });

@@ -52,3 +52,13 @@ async fn outdated_nodes_at_the_seed_addresses_refuse_no_node_that_keeps_its_name
     n1.add_peer(node("n2", 20), refusing_addr()).unwrap();
     contact(&replacement, &n1).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_member_that_has_just_restarted_asks_the_stored_address_whichever_side_dials() {
+    let [_n1, n2, later] = with_second_n2(true).await;
+    let mut config = with_history("n3", 1, &[1]);
+    config.stored_addresses.insert(n2.node().name.clone(), n2.local_addr());
+    let restarted = start(config).await;
+    contact(&later, &restarted).await.unwrap_err();
+    contact(&restarted, &later).await.unwrap_err();
+}

@@ -297,6 +297,8 @@ impl NodeBuilder {
             transport_config.history = history::load(data)?;
             transport_config.has_earlier_data = history::has_earlier_data(data, has_voters)?;
         }
+        let (recorder, missing_members) = known_members::load(data.as_deref());
+        transport_config.stored_addresses = missing_members.by_name();
         let stored_history = transport_config.history.clone();
         super::credentials::set_store(&mut transport_config, data.as_deref());
         // A backlog cannot outgrow its credit, which is the lower bound by default.
@@ -324,7 +326,6 @@ impl NodeBuilder {
         self.discovery.append(&mut host.discovery().lock());
         #[cfg(feature = "review")]
         let has_custom_discovery = !self.discovery.is_empty();
-        let (recorder, missing_members) = known_members::load(data.as_deref());
         if !missing_members.addresses().is_empty() {
             self.discovery.push(Box::new(missing_members.clone()));
         }

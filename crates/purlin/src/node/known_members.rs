@@ -61,6 +61,10 @@ pub(super) fn has_met_any(data: &DataDir) -> bool {
 }
 
 impl MissingMembers {
+    pub(super) fn by_name(&self) -> Addresses {
+        self.missing.borrow().clone()
+    }
+
     pub(super) fn addresses(&self) -> BTreeSet<SocketAddr> {
         self.missing.borrow().values().copied().collect()
     }
