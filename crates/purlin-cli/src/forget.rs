@@ -112,12 +112,12 @@ pub(crate) async fn unlist(
     for (member, reason) in &report.unconfirmed {
         output.note(&format!("{member} may still list {name}: {reason}"));
     }
-    warn_if_weak(client, name, output).await;
+    warn_if_no_failure_is_tolerated(client, name, output).await;
     Ok(report)
 }
 
-/// Warns if the cluster tolerates no failure without `name`, which may have the only copy of a group.
-async fn warn_if_weak(client: &Client, name: &str, output: &mut Output) {
+/// The removed node `name` may have the only copy of a group.
+async fn warn_if_no_failure_is_tolerated(client: &Client, name: &str, output: &mut Output) {
     // The node may run an earlier release or no Raft.
     let Ok(report) = client.call(raft::GetAutopilot::new(), ()).await else { return };
     let advice = match report.failures_tolerated {

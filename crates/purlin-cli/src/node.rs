@@ -120,10 +120,14 @@ async fn serve(
         }
         Stop::Superseded if node.transport().is_name_refused() => Err(Failure::NotDone(format!(
             "a running voter is named {}: choose another name or stop that machine, and then delete the file \
-             name-in-use in the data dir", node.id().name))),
-        Stop::Superseded => {
-            Err(Failure::NotDone("a later process has taken this node's name; if none runs, check that this clock is not behind".to_owned()))
-        }
+             name-in-use in the data dir",
+            node.id().name
+        ))),
+        Stop::Superseded => Err(Failure::NotDone(
+            "a later process has taken this node's name; if none runs, \
+             check that this machine's clock is not behind"
+                .to_owned(),
+        )),
         Stop::AtOnce => {
             Err(Failure::NotDone("stopped at once; the node did not finish draining".to_owned()))
         }

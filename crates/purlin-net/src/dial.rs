@@ -466,7 +466,10 @@ pub(crate) async fn contact(
 }
 
 /// As [`contact`], but neither side checks the other's name, because that check calls this function.
-pub(crate) async fn probe(transport: &TransportState, addr: SocketAddr) -> Result<Welcome, Cause> {
+pub(crate) async fn contact_unchecked(
+    transport: &TransportState,
+    addr: SocketAddr,
+) -> Result<Welcome, Cause> {
     let exempt = Capabilities(Capabilities::OURS.0 | Capabilities::KEEPS_NAME);
     let (mut handshake, welcome) = begin_contact(transport, addr, exempt).await?;
     handshake.send_last(&Confirm::Go.encode(transport.config.versions)).await;
@@ -538,8 +541,8 @@ async fn reply_as_relay<'a>(
     }
 }
 
-/// Sends `welcome`. A node that may have another's name also reads whether the dialler refuses it, because it
-/// may know no current address of a member.
+/// Sends `welcome`, and reads the dialler's refusal if this node may be a replaced machine. Such a machine may
+/// know only outdated addresses, so its own dials reach no member that would refuse it.
 async fn reply_to_contact(
     transport: &TransportState,
     mut handshake: HandshakeIo,

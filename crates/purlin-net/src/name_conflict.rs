@@ -2,7 +2,7 @@
 //!
 //! The later of two incarnations normally wins. But a replaced machine that starts again is later than its
 //! replacement, and so is a node that was given a wrong name. So a member that meets a later incarnation at another
-//! address first contacts the earlier one. It refuses the later one if the earlier one replies, and keeps its name.
+//! address first contacts the earlier one. If that replies with `KEEPS_NAME`, the member refuses the later one.
 
 use std::{
     net::SocketAddr,
@@ -63,12 +63,12 @@ impl TransportState {
         let Some(at) = self.earlier_address(node).filter(|it| *it != addr) else { return Ok(()) };
         // A frozen node must not make the handshake of its replacement time out.
         let within = self.config.reconnect.connect_within / 3;
-        match timeout(within, Box::pin(dial::probe(self, at))).await {
+        match timeout(within, Box::pin(dial::contact_unchecked(self, at))).await {
             Ok(Ok(it)) if node.supersedes(&it.node) && it.capabilities.keeps_name() => {
                 Err(Refusal::new(RefusalCode::Superseded, format!("{} at {at} {IN_USE}", it.node)))
             }
             _ => {
-                // If all addresses have changed, the probes of both sides would otherwise outlast each contact.
+                // Try a stored address only once. If both sides wait for one, their contact times out.
                 self.stored_addresses.lock().remove(&node.name);
                 Ok(())
             }

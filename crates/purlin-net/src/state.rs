@@ -80,7 +80,7 @@ pub(crate) struct TransportState {
     /// cannot reconnect.
     latest: Mutex<BTreeMap<NodeName, Incarnation>>,
     pub(crate) own_name: OwnName,
-    /// Those of [`TransportConfig::stored_addresses`] that no probe has found outdated.
+    /// [`TransportConfig::stored_addresses`], without the addresses at which no voter has replied.
     pub(crate) stored_addresses: Mutex<BTreeMap<NodeName, SocketAddr>>,
     pub(crate) admission: RwLock<Option<Admission>>,
     pub(crate) next_connection: AtomicU64,

@@ -140,7 +140,7 @@ impl Catalogue {
     fn report(&self, mut groups: Vec<String>) -> Report {
         let (copy, raft, mut records) = (self.copy(), &self.0.raft, BTreeMap::new());
         if groups.is_empty() {
-            // On a node outside `main`, the other records may be those of removed groups.
+            // The copy of a node outside `main` may be stale, so that node reports only its own groups.
             let own = copy.groups.iter().filter(|(group, it)| {
                 it.lists(&self.0.me) || raft.has_log(MAIN) || self.uses(group)
             });

@@ -245,7 +245,9 @@ impl Catalogue {
     }
 
     /// A voter keeps its name only once the leader of `main` has confirmed it. Before that, it may be a
-    /// replaced machine, which its replacement must supersede. `main` is that of [`VoteChecks`].
+    /// replaced machine, which its replacement must supersede.
+    ///
+    /// `main` is `None` until that confirmation. It then holds this node's log of `main`, if it is a member.
     fn keep_name_if_voter(&self, main: Option<Option<u64>>, open: &BTreeMap<String, Replica>) {
         let is_voter = main.is_some_and(|log| log.is_some() || open.values().any(|it| it.votes));
         self.0.rpc.transport().set_keeps_name(is_voter);
