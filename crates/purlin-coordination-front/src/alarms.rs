@@ -62,7 +62,9 @@ async fn lost_elsewhere(node: &ClusterHost, running: &[GroupStatus]) -> Vec<Alar
     if is_complete || !matches!(read().await, Ok(Ok(()))) {
         return Vec::new();
     }
-    let running = BTreeSet::from_iter(running.iter().map(|it| it.name.as_str()));
+    // A blank log lists no voters, so only the record shows that its group is lost.
+    let running = running.iter().filter(|it| !it.voters.is_empty());
+    let running = BTreeSet::from_iter(running.map(|it| it.name.as_str()));
     let (groups, mut lost) =
         ([catalogue.groups_of(None), of_stores()].concat(), BTreeMap::<_, Vec<_>>::new());
     for (group, voters) in groups.iter().filter(|(it, _)| !running.contains(it.as_str())) {

@@ -713,3 +713,15 @@ fn a_scope_does_not_start_empty_when_the_node_that_has_used_it_returns_after_a_r
     wait_for(&cluster, 3, "status", 1, "purlin.events.default");
     wait_for(&cluster, 3, "recover --lost n1,n2 --yes-lose", 0, "starts EMPTY");
 }
+
+#[test]
+fn a_lost_scope_is_an_error_although_the_survivor_has_a_blank_log_of_it() {
+    let mut cluster = with_scope_known_to_n4();
+    cluster.start_node(3);
+    // This command collects no records, so n3 learns of the scope only as it tries to found it.
+    wait_for(&cluster, 3, "raft recover main --yes-lose", 0, "");
+    wait_for(&cluster, 3, "status", 1, "purlin.events.default: not initialised");
+    wait_for(&cluster, 3, "status", 1, "group purlin.events.default refuses writes");
+    wait_for(&cluster, 3, "recover --lost n1,n2 --yes-lose", 0, "starts EMPTY");
+    wait_for(&cluster, 4, "eventstore append order-7 Kept {}", 0, "");
+}
