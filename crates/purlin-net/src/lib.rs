@@ -47,7 +47,7 @@
 //! - [`rpc`]: named, typed calls with deadlines
 //! - [`network`]: the socket abstraction
 //! - [`datagram`]: small encrypted messages that bypass the channel queues
-//! - [`handshake`], `link`, `dial`: connection setup and the tie-break for simultaneous dials
+//! - [`handshake`], `link`, `dial`, `accept`: connection setup and the tie-break for simultaneous dials
 //! - `hold`, `idle`: which connections stay open, and how the others close
 //! - `relay`: connections through a third node
 //! - `refusal`: [`Refusal`], the reason why a connection was refused
@@ -58,6 +58,7 @@
 //! - `name_conflict`: which of two running processes has a name
 //! - [`fault`]: fault injection
 
+mod accept;
 mod backoff;
 mod certificate_fault;
 pub mod certs;

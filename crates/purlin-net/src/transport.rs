@@ -11,6 +11,7 @@ use purlin_core::{Clock, ClusterName, Deadline, Instant, NodeId, Rng, watch};
 use tokio::sync::broadcast;
 
 use crate::{
+    accept,
     certs::{CertError, RevocationList},
     channel::{ChannelId, ChannelName},
     credentials::{Reloader, WatchedFiles},
@@ -482,7 +483,7 @@ async fn accept_loop(inner: Weak<TransportState>, mut streams: Box<dyn Accept>) 
                     inner.counters().refused(RefusalCode::Busy);
                     continue;
                 };
-                inner.spawn(dial::accept(Arc::clone(&inner), stream, addr, permit));
+                inner.spawn(accept::accept(Arc::clone(&inner), stream, addr, permit));
             }
             Err(error) => {
                 // For example, file descriptors ran out. The node keeps running and retries.
