@@ -305,14 +305,19 @@ impl Raft {
     }
 
     /// Stops this node's log of `name` for good, opened or not, because another founding has replaced it.
+    /// An open log without entries stays, because it can join that founding.
     #[purlin_macros::compiled_once]
     pub async fn exclude(&self, name: &str) -> std::io::Result<()> {
         let (_guard, id) = (self.0.opening.lock().await, GroupId(group_id(name)));
         let Some(log) = self.0.log.lock().clone().filter(|it| it.groups().contains(&id)) else {
             return Ok(());
         };
-        if let Ok(engine) = self.engine(name) {
-            engine.exclude_now();
+        match self.engine(name) {
+            // `Engine::last` would also be empty for a moment after the log is opened.
+            Ok(engine) if engine.lacks_entries() => return Ok(()),
+            Ok(engine) => engine.exclude_now(),
+            Err(_) if self.is_unusable(id.0) => return Ok(()),
+            Err(_) => {}
         }
         recovery::mark_excluded(&log.group(id)).await
     }

@@ -43,7 +43,7 @@ impl Catalogue {
             if round == 0 && self.0.is_copy_unsaved.load(Ordering::Relaxed) {
                 self.save_again().await;
             }
-            let replicas = self.0.raft.replicas();
+            let (mut copy, mut replicas) = (self.copy(), self.0.raft.replicas());
             let expects_votes = !self.0.votes.borrow().expected.is_empty();
             if !was_read
                 || expects_votes
@@ -60,8 +60,12 @@ impl Catalogue {
                 }
             }
             if was_read {
+                if !Arc::ptr_eq(&copy, &self.copy()) {
+                    // The new copy may have stopped a replaced log, which must not write its record.
+                    (copy, replicas) = (self.copy(), self.0.raft.replicas());
+                }
                 let mut writes =
-                    Box::pin(self.outdated_records(&replicas, &mut stale_rounds)).await;
+                    Box::pin(self.outdated_records(&copy, &replicas, &mut stale_rounds)).await;
                 writes.extend(self.unrecorded_times().into_iter().filter(|_| !replicas.is_empty()));
                 let written = Box::pin(self.write_and_refresh(writes)).await;
                 if let Err(error) =
@@ -139,7 +143,7 @@ impl Catalogue {
     async fn exclude_replaced(&self, old: &LocalCopy, new: &LocalCopy) {
         let (raft, me) = (&self.0.raft, &self.0.me);
         let stored = raft.stored_replicas(&new.written_since_missed_recovery(old));
-        for (group, own) in stored.iter().filter(|(_, it)| it.last.is_some() || !it.is_open) {
+        for (group, own) in &stored {
             // A group that was a moment old at the loss may be neither open nor in the old copy.
             let known =
                 Record::of(own, &[]).or_else(|| old.groups.get(group).cloned()).unwrap_or_default();
@@ -206,14 +210,14 @@ impl Catalogue {
             .collect()
     }
 
-    /// Lists the records that this node must write or delete.
+    /// Lists the records that this node must write or delete. `replicas` must not be older than `copy`.
     async fn outdated_records(
         &self,
+        copy: &LocalCopy,
         replicas: &BTreeMap<String, Replica>,
         stale_rounds: &mut BTreeMap<String, u32>,
     ) -> Vec<Write> {
-        let (copy, history, mut before) =
-            (self.copy(), self.history(), std::mem::take(stale_rounds));
+        let (history, mut before) = (self.history(), std::mem::take(stale_rounds));
         let write = |group: &str, value| {
             let key = record::key(group);
             Write { if_modified: Some(copy.modified(&key)), key, value }

@@ -9,6 +9,7 @@ use std::sync::{
 
 use purlin::{
     Node,
+    events::NewEvent,
     tables::{Definition, Json},
 };
 use purlin_sim::{World, ms, secs};
@@ -135,4 +136,29 @@ fn a_lost_node_that_returns_keeps_all_its_logs_until_the_next_recovery() {
     assert_eq!(kept_later(world.restart("a").unwrap()), 8);
     world.on("c", recover).unwrap();
     assert_eq!(kept_later(&mut world), 0);
+}
+
+#[test]
+fn returning_voters_leave_the_record_of_a_scope_that_was_founded_again_unchanged() {
+    const GROUP: &str = "purlin.events.e";
+    let append = async |node: Node| {
+        node.event_store().scope("e").unwrap().append([NewEvent::new("Noted", "")]).await.map(drop)
+    };
+    let record = async |node: Node| {
+        let key = format!("raft/catalogue/groups/{GROUP}");
+        node.kv().unwrap().get(&key).await.unwrap().entry.unwrap().modified
+    };
+    let mut world = with_spares(&[]);
+    world.crash("c").run_for(secs(5)).unwrap().on("a", append).unwrap().unwrap();
+    world.run_for(secs(5)).unwrap().crash("a").crash("b").restart("c").unwrap();
+    world.run_for(secs(10)).unwrap().on("c", recover).unwrap();
+    world.on("c", append).unwrap().unwrap();
+    let before = world.run_for(secs(5)).unwrap().on("c", record).unwrap();
+    // The old logs elect a leader before they meet the survivor.
+    world.isolate("c").restart("a").unwrap().restart("b").unwrap().run_for(secs(10)).unwrap();
+    assert_eq!(world.heal().run_for(secs(30)).unwrap().on("c", record).unwrap(), before);
+    for name in ["a", "b"] {
+        let is_stopped = |node: &Node| node.raft().unwrap().replicas()[GROUP].is_excluded;
+        assert_eq!(world.at(name, is_stopped), Some(true), "{name}");
+    }
 }
