@@ -1,6 +1,8 @@
 //! Configures a `purlin-client` from the flags and contexts, and words its errors for the terminal.
 
-use std::{path::Path, time::Duration};
+mod failover;
+
+use std::{path::Path, sync::Arc, time::Duration};
 
 use purlin_api::{cluster, operate};
 use purlin_client::{
@@ -8,6 +10,7 @@ use purlin_client::{
 };
 use purlin_endpoint::content::{Decode, Decoded, Empty, Encode, Json};
 use serde::de::DeserializeOwned;
+use tokio::sync::OnceCell;
 
 use crate::{
     Global,
@@ -69,6 +72,8 @@ pub struct Client {
     given_urls: Vec<String>,
     chosen: bool,
     idempotency_key: Option<String>,
+    /// Set once `api` has left the first nodes that do not respond.
+    probed: Arc<OnceCell<()>>,
 }
 
 impl Client {
@@ -132,7 +137,14 @@ impl Client {
         let member = endpoints.first().and_then(|it| it.member.as_deref());
         let api = Ok(builder.build().map_err(Failure::not_done)?.on_member(member));
         let given_urls = endpoints.iter().map(|it| it.url.clone()).collect();
-        Ok(Self { api, endpoints, given_urls, chosen: true, idempotency_key: None })
+        Ok(Self {
+            api,
+            endpoints,
+            given_urls,
+            chosen: true,
+            idempotency_key: None,
+            probed: Arc::default(),
+        })
     }
 
     /// Returns the underlying client. Convert its errors with [`Client::failure`].
@@ -172,6 +184,7 @@ impl Client {
             given_urls: self.given_urls.clone(),
             chosen: true,
             idempotency_key: self.idempotency_key.clone(),
+            probed: Arc::default(),
         }
     }
 
@@ -183,6 +196,7 @@ impl Client {
         Self {
             api: self.api.clone().map(|api| api.on_member(member)),
             endpoints: self.endpoints.iter().map(endpoint).collect(),
+            probed: Arc::default(),
             ..self.clone()
         }
     }
@@ -248,7 +262,7 @@ impl Client {
         Ok(body.into())
     }
 
-    /// Calls `endpoint`. A read goes to the first node that responds, and a write is sent once.
+    /// Calls `endpoint`. The request goes to the first node that responds. A write takes effect at most once.
     ///
     /// # Errors
     /// The failure has the exit code of the outcome, so a command can return it unchanged.
@@ -318,13 +332,18 @@ impl Client {
         &self,
         endpoint: impl purlin_endpoint::Endpoint<Body = Empty>,
     ) -> Result<Option<bytes::Bytes>, Failure> {
-        match self.api()?.find(Request::to(endpoint, ())).await {
-            Ok(response) => Ok(response.map(|response| response.body)),
-            Err(Error::Refused(problem))
-                if problem.status == StatusCode::NOT_FOUND
-                    && !matches!(problem.code.as_deref(), Some("no_member" | "no_such_store")) =>
-            {
-                Err(Failure::NotDone(format!("{} does not have this route", problem.node)))
+        match self.send(self.api()?, Request::to(endpoint, ())).await {
+            Ok(response) => Ok(Some(response.body)),
+            Err(Error::Refused(problem)) if problem.status == StatusCode::NOT_FOUND => {
+                match problem.code.as_deref() {
+                    Some("absent") => Ok(None),
+                    Some("no_member" | "no_such_store") => {
+                        Err(self.failure(Error::Refused(problem)))
+                    }
+                    _ => {
+                        Err(Failure::NotDone(format!("{} does not have this route", problem.node)))
+                    }
+                }
             }
             Err(error) => Err(self.failure(error)),
         }
@@ -350,7 +369,7 @@ impl Client {
         // With this header, a node serves an administrator even if all its connections are in use.
         let request = request.header("purlin-priority", "operator");
         let request = request.idempotency_key(self.idempotency_key.as_deref());
-        self.api()?.send(request).await.map_err(|error| self.failure(error))
+        self.send(self.api()?, request).await.map_err(|error| self.failure(error))
     }
 
     /// Converts `error`, and adds the flag or command that may help.

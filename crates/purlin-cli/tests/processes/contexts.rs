@@ -2,7 +2,12 @@
 
 use std::fs;
 
-use crate::support::{Cluster, Sandbox, code_and_output};
+use nix::sys::signal::Signal;
+
+use crate::{
+    catalogue::wait_for,
+    support::{Cluster, Sandbox, TIMEOUT, code_and_output},
+};
 
 /// Starts two clusters of one user. The register `name` identifies each.
 fn two_clusters() -> (Cluster, Cluster) {
@@ -74,4 +79,24 @@ fn the_selected_context_does_not_name_a_new_authority() {
     assert!(!user.expect_exit(0, "cert show ca/ca.pem").contains("prod"));
     user.expect_exit(0, "cert new-ca --cluster shop --out other");
     assert!(user.expect_exit(0, "cert show other/ca.pem").contains("shop"));
+}
+
+#[test]
+fn a_write_goes_to_another_node_of_the_context_if_the_first_is_frozen() {
+    let cluster = Cluster::start(3);
+    cluster.signal(1, Signal::SIGSTOP);
+    wait_for(&cluster, 2, "kv put a one", 0, "");
+    cluster.sandbox.expect_exit(0, "kv put a two");
+    cluster.signal(1, Signal::SIGCONT);
+}
+
+#[test]
+fn a_write_goes_to_another_node_of_the_context_if_the_first_is_cut_off() {
+    let cluster = Cluster::start_with(Sandbox::new(), 3, &["--allow-chaos"]);
+    let plan = "steady_state = { probes = 'members', tolerate = '9m' }\n\
+        [[fault]]\nkind = 'partition'\ntarget = 'n1'\nfor = '9m'";
+    fs::write(cluster.sandbox.path("cut.toml"), plan).unwrap();
+    let _experiment = cluster.sandbox.spawn("--node n2 chaos run cut.toml --force");
+    cluster.wait_for_state(1, "n2", "down", TIMEOUT);
+    cluster.sandbox.expect_exit(0, "kv put a two");
 }

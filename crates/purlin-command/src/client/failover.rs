@@ -1,0 +1,66 @@
+//! Keeps a frozen or cut-off node at the start of a context from failing every command.
+//!
+//! A program's client leaves such a node after its first failed request. A command often has only that request.
+
+use std::time::Duration;
+
+use futures_util::{
+    FutureExt as _,
+    future::{BoxFuture, select_ok},
+};
+use purlin_api::operate::{CheckLive, CheckReady};
+use purlin_client::{Error, NodeUrl, Outcome, Request, Response};
+use purlin_core::Advice;
+use tokio::time::timeout;
+
+use super::Client;
+
+/// It covers the wait for one frozen node, and a readiness check.
+const PROBE_WITHIN: Duration = Duration::from_secs(5);
+/// The refusals of a node that misses a majority. Other refusals may concern a request that is meant for that node.
+const NO_MAJORITY: [&str; 5] =
+    ["no_leader", "no_quorum", "events_unavailable", "jobs_unavailable", "tables_unavailable"];
+
+impl Client {
+    /// Sends `request` to the first node that responds. If that node is cut off and has done nothing, a ready
+    /// node gets the request.
+    pub(super) fn send<'a>(
+        &'a self,
+        api: &'a purlin_client::Client,
+        request: Request,
+    ) -> BoxFuture<'a, Result<Response, Error>> {
+        Box::pin(async move {
+            if self.endpoints.len() == 1 {
+                return api.send(request).await;
+            }
+            // A write to a frozen node would have an unknown outcome, but a read moves to the next node.
+            let probe = async || drop(timeout(PROBE_WITHIN, api.call(CheckLive::new(), ())).await);
+            self.probed.get_or_init(probe).await;
+            let result = api.send(request.clone()).await;
+            if let Err(Error::Refused(problem)) = &result
+                && problem.outcome == Outcome::NotDone
+                && problem.code.as_deref().is_some_and(|code| NO_MAJORITY.contains(&code))
+                && matches!(problem.advice, Advice::RetryElsewhere(_))
+                && let Some(other) = self.ready_node_except(api, &problem.node).await
+            {
+                return other.send(request).await;
+            }
+            result
+        })
+    }
+
+    async fn ready_node_except(
+        &self,
+        api: &purlin_client::Client,
+        refusing: &NodeUrl,
+    ) -> Option<purlin_client::Client> {
+        let urls = self.endpoints.iter().filter_map(|it| it.url.parse::<NodeUrl>().ok());
+        let check = |url| {
+            let node = api.at(&url);
+            async move { node.call(CheckReady::new(), ()).await.map(|_| node) }.boxed()
+        };
+        let checks = Some(Vec::from_iter(urls.filter(|url| url != refusing).map(check)));
+        let first = select_ok(checks.filter(|it| !it.is_empty())?);
+        Some(timeout(PROBE_WITHIN, first).await.ok()?.ok()?.0)
+    }
+}
