@@ -178,10 +178,10 @@ fn refused_nodes(transport: &Transport) -> Option<String> {
 }
 
 /// Returns an alarm if the disk of `data_dir` is full or nearly full. Returns `None` if the
-/// directory does not exist, because such a node stores nothing.
+/// directory does not exist, because such a node stores nothing, or if its file system reports no size.
 #[cfg(unix)]
 fn disk_alarm(data_dir: &Path) -> Option<(Severity, String)> {
-    let disk = nix::sys::statvfs::statvfs(data_dir).ok()?;
+    let disk = nix::sys::statvfs::statvfs(data_dir).ok().filter(|it| it.blocks() > 0)?;
     space_alarm(data_dir, disk.blocks_available().saturating_mul(disk.fragment_size()))
 }
 

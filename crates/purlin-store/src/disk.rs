@@ -261,7 +261,8 @@ impl Disk for RealDisk {
 
     #[cfg(target_os = "linux")]
     fn space(&self, dir: &Path) -> Option<(u64, u64)> {
-        let stat = rustix::fs::statvfs(dir).ok()?;
+        // Some FUSE and network file systems report no size at all.
+        let stat = rustix::fs::statvfs(dir).ok().filter(|it| it.f_blocks > 0)?;
         let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
         Some((bytes(stat.f_bavail), bytes(stat.f_blocks)))
     }
