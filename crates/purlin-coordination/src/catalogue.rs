@@ -51,6 +51,8 @@ use purlin_cluster::MembersRpc;
 use purlin_consensus::{Group, Raft};
 use purlin_core::{NodeName, watch};
 use purlin_host::{Alarm, BoxError, DataDir, GroupMembers, Host, Reserved};
+use purlin_net::rpc::{Method, Rejection, ServeError};
+use serde::{Serialize, de::DeserializeOwned};
 use tokio::task::AbortHandle;
 
 use self::{copy::LocalCopy, votes::Votes};
@@ -105,6 +107,8 @@ struct Inner {
     reserved: Vec<Reserved>,
     /// The number of names in `raft.voters`.
     first_voters: usize,
+    /// The value of `raft.founded`.
+    is_founded: bool,
     /// Whether this node has started without a log of `main`.
     is_new: bool,
     has_new_disk: bool,
@@ -170,6 +174,7 @@ impl Catalogue {
             data: Arc::downgrade(data),
             reserved: host.reserved().copied().collect(),
             first_voters: host.settings().list("raft.voters").len(),
+            is_founded: host.settings().switch("raft.founded"),
             is_new,
             has_new_disk: is_new && !copy.exists,
             kv: OnceLock::new(),
@@ -192,10 +197,30 @@ impl Catalogue {
             founded_with_autopilot: AtomicBool::new(data.read(settings::FOUNDER_FILE)?.is_some()),
         }));
         raft.set_registrar(Box::new(founding::Hooks(Arc::downgrade(&catalogue.0))));
-        catalogue.serve()?;
+        catalogue.serve_surveys()?;
+        catalogue.serve_global()?;
         catalogue.serve_links()?;
         catalogue.serve_write_back()?;
         Ok(catalogue)
+    }
+
+    /// Answers the members' calls of `method` until this node stops.
+    fn serve<Q, R, F>(
+        &self,
+        method: Method<Q, R>,
+        handler: fn(Self, Q) -> F,
+    ) -> Result<(), ServeError>
+    where
+        Q: DeserializeOwned + Send + 'static,
+        R: Serialize + Send + 'static,
+        F: Future<Output = Result<R, Rejection>> + Send + 'static,
+    {
+        // The catalogue owns the handlers' table, so a strong reference would be a cycle.
+        let weak = Arc::downgrade(&self.0);
+        self.0.rpc.serve(method, move |_, request| {
+            let reply = weak.upgrade().map(|inner| handler(Self(inner), request));
+            async move { reply.ok_or_else(|| Rejection::new("the node stopped"))?.await }
+        })
     }
 
     pub(crate) fn start(&self, main: &Group<Coordination>) -> Task {

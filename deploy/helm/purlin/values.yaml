@@ -14,6 +14,9 @@ voters: 3
 # Whether a new cluster starts with the autopilot on. It does not change an existing cluster.
 # An image before 0.1.3 needs false.
 autopilot: true
+# Set this after the installation. The voters then report a loss of all their volumes, and do not start empty.
+# An image before 0.1.3 needs false.
+founded: false
 
 # The Secret with ca.pem, ca.key, gossip.key and token. NAME-credentials if empty.
 credentialsSecret: ""

@@ -180,6 +180,7 @@ fn one_command_recovers_all_groups_and_no_fencing_token_repeats() {
     wait_for(&cluster, 1, "recover", 0, "no group has lost its majority");
     [2, 3].into_iter().for_each(|node| wipe(&cluster, node));
     wait_for(&cluster, 1, "recover --lost n2 --yes-lose", 1, "pass --lost n2,n3");
+    wait_for(&cluster, 1, "recover --lost n2", 1, "no reply from n3:");
     wait_for(&cluster, 1, "recover --lost n2,n3", 1, "group main: continues from entry");
     wait_for(&cluster, 1, "recover --lost n2,n3 --yes-lose", 0, "");
     assert_has_all_data(&cluster, 1);
@@ -306,6 +307,23 @@ fn main_does_not_start_empty_on_voters_that_have_met_the_last_intact_one() {
     wait_for(&cluster, 2, "recover --yes-lose", 1, "no reply from n1");
     cluster.start_node(1);
     wait_for(&cluster, 1, "status", 1, "group main existed");
+}
+
+#[test]
+fn main_does_not_start_empty_if_only_the_configuration_records_it() {
+    let mut cluster = Cluster::start(3);
+    wait_for(&cluster, 1, "kv put a one", 0, "");
+    for node in 1..=3 {
+        wipe(&cluster, node);
+        let path = cluster.dir().join(format!("n{node}/purlin.toml"));
+        let config = fs::read_to_string(&path).unwrap();
+        fs::write(path, config.replace("[raft]\n", "[raft]\nfounded = true\n")).unwrap();
+    }
+    (1..=3).for_each(|node| cluster.start_node(node));
+    wait_for(&cluster, 2, "status", 1, "group main existed");
+    wait_for(&cluster, 2, "recover", 1, "starts EMPTY");
+    wait_for(&cluster, 2, "recover --yes-lose", 0, "");
+    wait_for(&cluster, 2, "status", 0, "tolerates 1 failure");
 }
 
 #[test]
@@ -475,6 +493,23 @@ fn a_sole_voter_whose_log_was_cut_short_serves_only_after_a_recovery() {
     wait_for(&cluster, 1, "recover --yes-lose", 0, "");
     wait_for(&cluster, 1, "kv get kept", 0, "one");
     wait_until_ready(&cluster, 1);
+}
+
+#[test]
+fn readiness_names_a_group_that_cannot_be_opened() {
+    let mut cluster = Cluster::start(1);
+    wait_for(&cluster, 1, "table create people --key id", 0, "");
+    cluster.signal(1, Signal::SIGKILL);
+    let id = purlin::consensus::node::group_id("purlin.tables.default");
+    let rows = cluster.dir().join(format!("n1/data/raft/snapshots/{id:016x}.rows"));
+    fs::remove_file(&rows).and_then(|()| fs::create_dir(&rows)).unwrap();
+    cluster.start_node(1);
+    wait_for(&cluster, 1, "members", 0, "n1");
+    let names_it = || {
+        reply_lines(&cluster, "/v1/health/ready")
+            .find(|it| it.contains("not opened group purlin.tables"))
+    };
+    wait_until_or("readiness names the group", TIMEOUT, names_it, || cluster.logs());
 }
 
 #[test]

@@ -205,10 +205,11 @@ fn check_lost(
              if {name} has just failed, repeat in a few seconds"
         ));
     }
-    if silent.iter().any(|it| !lost.contains(*it)) {
-        let silent = list(silent);
+    let unnamed = BTreeSet::from_iter(silent.iter().copied().filter(|it| !lost.contains(*it)));
+    if !unnamed.is_empty() {
+        let (unnamed, silent) = (list(unnamed), list(silent));
         return refuse(format!(
-            "no reply from {silent}: start these nodes with their disks, which loses nothing; if their disks \
+            "no reply from {unnamed}: start these nodes with their disks, which loses nothing; if their disks \
              are gone for good, pass --lost {silent}"
         ));
     }

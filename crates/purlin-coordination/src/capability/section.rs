@@ -38,6 +38,9 @@ pub(super) fn read(settings: &Settings, problems: &mut Vec<Problem>) -> RaftSect
         problems.push(problem);
         BTreeSet::new()
     });
+    if settings.switch("raft.founded") && settings.list("raft.voters").is_empty() {
+        problems.push(settings.problem("raft.founded", "needs raft.voters"));
+    }
     let mut rows = RowsConfig::default();
     rows.cache_bytes = settings.count("raft.disk_cache_bytes");
     rows.checkpoint_bytes = settings.count("raft.checkpoint_bytes");
@@ -84,6 +87,15 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Switch,
         "whether a cluster that this node founds starts with the autopilot on; afterwards, only \
          `purlin autopilot on` and `off` change that; releases before 0.1.3 refuse this key",
+    )
+    .default("false"),
+    KeySpec::per_node(
+        "raft",
+        "founded",
+        Kind::Switch,
+        "whether the cluster exists already; set it on all first voters after their first start, so \
+         that they report a loss of all their disks instead of starting empty; releases before 0.1.3 \
+         refuse this key",
     )
     .default("false"),
     KeySpec::per_node(

@@ -2,7 +2,7 @@
 //!
 //! | group | it is founded only if |
 //! |---|---|
-//! | `main` | no reachable node has a copy of the catalogue, or the cluster's history |
+//! | `main` | no reachable node has a copy of the catalogue, the cluster's history or `raft.founded` |
 //! | any other | `main` has recorded its blank logs, and had no record with other logs |
 //!
 //! First voters that reach no copy cannot tell a loss from a first start, and found `main` again.

@@ -9,7 +9,7 @@ use purlin_cluster::MembersRpc;
 use purlin_consensus::{ManageError, Raft};
 use purlin_core::NodeName;
 use purlin_host::{BoxFuture, GroupMembers};
-use purlin_net::rpc::{Method, ServeError};
+use purlin_net::rpc::{Method, Rejection, ServeError};
 
 use super::{Catalogue, Digests, Survey, plan::Names};
 
@@ -18,10 +18,10 @@ pub const GLOBAL: &str = "global";
 
 pub(crate) const TOLERANCE_METHOD: &str = "purlin-catalogue.global";
 /// See [`GlobalGroup::tolerance`].
-pub(super) const TOLERANCE: Method<(), (bool, Option<usize>)> = Method::new(TOLERANCE_METHOD);
+const TOLERANCE: Method<(), (bool, Option<usize>)> = Method::new(TOLERANCE_METHOD);
 pub(crate) const NEED_METHOD: &str = "purlin-catalogue.global_need";
 /// See [`GlobalGroup::need`].
-pub(super) const NEED: Method<NodeName, Option<String>> = Method::new(NEED_METHOD);
+const NEED: Method<NodeName, Option<String>> = Method::new(NEED_METHOD);
 /// A gateway first asks the gateways of other cells.
 const REPLY_WITHIN: Duration = Duration::from_secs(5);
 
@@ -74,7 +74,16 @@ impl Catalogue {
         self.0.global.get()?.upgrade()
     }
 
-    pub(super) async fn own_global_tolerance(&self) -> Option<(bool, Option<usize>)> {
+    pub(super) fn serve_global(&self) -> Result<(), ServeError> {
+        self.serve(TOLERANCE, |it, ()| async move { Ok(it.gateway()?.tolerance().await) })?;
+        self.serve(NEED, |it, node| async move { Ok(it.gateway()?.need(&node).await) })
+    }
+
+    fn gateway(&self) -> Result<Arc<dyn GlobalGroup>, Rejection> {
+        self.global().ok_or_else(|| Rejection::new("this node is no gateway"))
+    }
+
+    async fn own_global_tolerance(&self) -> Option<(bool, Option<usize>)> {
         Some(self.global()?.tolerance().await)
     }
 

@@ -2,11 +2,11 @@
 //!
 //! A survey has only the failures that the transport has noticed, which takes some seconds.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use purlin_consensus::node::Replica;
 use purlin_core::NodeName;
-use purlin_net::rpc::{Method, Rejection, ServeError};
+use purlin_net::rpc::{Method, ServeError};
 
 use super::{Catalogue, MAIN, Survey, plan::Names, survey::SURVEY_WITHIN};
 
@@ -21,12 +21,7 @@ fn voters(replica: &Replica) -> impl Iterator<Item = &NodeName> {
 
 impl Catalogue {
     pub(super) fn serve_links(&self) -> Result<(), ServeError> {
-        let weak = Arc::downgrade(&self.0);
-        self.0.rpc.serve(LINKS, move |_, nodes| {
-            let catalogue =
-                weak.upgrade().map(Self).ok_or_else(|| Rejection::new("the node stopped"));
-            async move { Ok(catalogue?.unreachable_voters(&nodes).await) }
-        })
+        self.serve(LINKS, |it, nodes| async move { Ok(it.unreachable_voters(&nodes).await) })
     }
 
     /// Lets the other voters of the groups of `stopping` call each other, and adds their failures to `survey`.

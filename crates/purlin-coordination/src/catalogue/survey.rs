@@ -2,17 +2,17 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, atomic::Ordering},
+    sync::atomic::Ordering,
     time::Duration,
 };
 
 use purlin_cluster::MemberCallError;
 use purlin_consensus::node::{RecoveryPart, Replica};
 use purlin_core::{NodeName, Outcome};
-use purlin_net::rpc::{CallError, Method, Rejection, ServeError};
+use purlin_net::rpc::{CallError, Method, ServeError};
 use tokio::time::timeout;
 
-use super::{Catalogue, MAIN, global, record::Record};
+use super::{Catalogue, MAIN, record::Record};
 
 /// The transport has fixed grants for all names under `raft.` and `purlin.`.
 pub(crate) const SURVEY_METHOD: &str = "purlin-catalogue.survey";
@@ -39,7 +39,7 @@ pub struct Survey {
     pub replicas: BTreeMap<NodeName, BTreeMap<String, Replica>>,
     /// The nodes that are still starting, or run an earlier release or no Raft.
     pub without_method: BTreeSet<NodeName>,
-    /// Whether any of the nodes has a copy of the catalogue, or a history that proves that `main` existed.
+    /// Whether any of the nodes knows that `main` existed: from a copy of the catalogue, a history or `raft.founded`.
     pub(super) has_copy: bool,
     /// The newest record of each group among those copies.
     pub(super) records: BTreeMap<String, Record>,
@@ -104,37 +104,12 @@ impl Survey {
 }
 
 impl Catalogue {
-    pub(super) fn serve(&self) -> Result<(), ServeError> {
-        // The catalogue owns the handlers' table, so a strong reference would be a cycle.
-        let weak = Arc::downgrade(&self.0);
-        let upgrade =
-            move || weak.upgrade().map(Self).ok_or_else(|| Rejection::new("the node stopped"));
-        let surveyed = upgrade.clone();
-        let asked = upgrade.clone();
-        self.0.rpc.serve(global::TOLERANCE, move |_, ()| {
-            let catalogue = asked();
-            async move {
-                let tolerance = catalogue?.own_global_tolerance().await;
-                tolerance.ok_or_else(|| Rejection::new("this node is no gateway"))
-            }
-        })?;
-        let asked = upgrade.clone();
-        self.0.rpc.serve(global::NEED, move |_, node| {
-            let gateway = asked().ok().and_then(|it| it.global());
-            async move {
-                Ok(gateway
-                    .ok_or_else(|| Rejection::new("this node is no gateway"))?
-                    .need(&node)
-                    .await)
-            }
-        })?;
-        self.0.rpc.serve(SURVEY, move |_, groups| {
-            std::future::ready(surveyed().map(|it| it.report(groups)))
-        })?;
-        self.0.rpc.serve(RECOVER, move |_, (at, groups)| {
-            let catalogue = upgrade();
-            async move { Ok(catalogue?.recover_here(at, &groups).await) }
-        })
+    pub(super) fn serve_surveys(&self) -> Result<(), ServeError> {
+        self.serve(SURVEY, |it, groups| std::future::ready(Ok(it.report(groups))))?;
+        self.serve(
+            RECOVER,
+            |it, (at, groups)| async move { Ok(it.recover_here(at, &groups).await) },
+        )
     }
 
     fn report(&self, mut groups: Vec<String>) -> Report {
@@ -158,7 +133,7 @@ impl Catalogue {
         // A history arrives in the first handshake, before its sender is a member.
         let history = self.0.rpc.transport().history();
         let has_history = history.borrow().as_ref().is_some_and(|it| it.is_of_main());
-        (copy.exists || has_history, replicas, records)
+        (copy.exists || has_history || self.0.is_founded, replicas, records)
     }
 
     /// Asks every reachable member for all its logs.

@@ -132,10 +132,22 @@ impl Catalogue {
         );
         let reason = self.0.votes.borrow().unready_reason();
         if reason.is_some() {
-            return reason;
+            return self.unopened_reason().or(reason);
         }
         let text = "this node has not regained its vote in the global group";
         self.global()?.lacks_vote().await.then(|| text.to_owned())
+    }
+
+    /// Names the groups that are behind because they are not open.
+    fn unopened_reason(&self) -> Option<String> {
+        let mut groups = self.0.votes.borrow().behind.clone();
+        groups.retain(|group| !self.0.raft.is_open(group));
+        (!groups.is_empty()).then(|| {
+            format!(
+                "this node has not opened {}: if this lasts, a file may be damaged; see the node's log",
+                label(&groups)
+            )
+        })
     }
 
     pub(super) async fn check_votes(

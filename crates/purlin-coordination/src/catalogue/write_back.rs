@@ -3,9 +3,9 @@
 //! A node with a log does that within a second, but one without a log does not poll `main`. And neither a
 //! recovery nor a founder may act on a missing record before then, or a lost store starts empty unreported.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use purlin_net::rpc::{Method, Rejection, ServeError};
+use purlin_net::rpc::{Method, ServeError};
 use tokio::time::timeout;
 
 use super::Catalogue;
@@ -18,12 +18,10 @@ const REPLY_WITHIN: Duration = Duration::from_secs(3);
 
 impl Catalogue {
     pub(super) fn serve_write_back(&self) -> Result<(), ServeError> {
-        let weak = Arc::downgrade(&self.0);
-        self.0.rpc.serve(WRITE_BACK, move |_, group| {
-            let catalogue =
-                weak.upgrade().map(Self).ok_or_else(|| Rejection::new("the node stopped"));
-            async move { Ok(catalogue?.write_back_here(group.as_deref()).await) }
-        })
+        self.serve(
+            WRITE_BACK,
+            |it, group| async move { Ok(it.write_back_here(group.as_deref()).await) },
+        )
     }
 
     /// Asks all reachable members to write back the record of `group`, or all records. Returns `false` if one

@@ -131,6 +131,9 @@ spec:
             {{- if .Values.autopilot }}
             - { name: PURLIN_RAFT__AUTOPILOT, value: "true" }
             {{- end }}
+            {{- if .Values.founded }}
+            - { name: PURLIN_RAFT__FOUNDED, value: "true" }
+            {{- end }}
             {{- end }}
             # For the preStop hook and `kubectl exec`.
             {{- if .Values.https }}
