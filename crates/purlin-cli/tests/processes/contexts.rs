@@ -91,7 +91,7 @@ fn a_write_goes_to_another_node_of_the_context_if_the_first_is_frozen() {
 }
 
 #[test]
-fn a_write_goes_to_another_node_of_the_context_if_the_first_is_cut_off() {
+fn writes_and_recoveries_go_to_another_node_of_the_context_if_the_first_is_cut_off() {
     let cluster = Cluster::start_with(Sandbox::new(), 3, &["--allow-chaos"]);
     let plan = "steady_state = { probes = 'members', tolerate = '9m' }\n\
         [[fault]]\nkind = 'partition'\ntarget = 'n1'\nfor = '9m'";
@@ -99,4 +99,5 @@ fn a_write_goes_to_another_node_of_the_context_if_the_first_is_cut_off() {
     let _experiment = cluster.sandbox.spawn("--node n2 chaos run cut.toml --force");
     cluster.wait_for_state(1, "n2", "down", TIMEOUT);
     cluster.sandbox.expect_exit(0, "kv put a two");
+    assert_eq!(cluster.sandbox.expect_exit(0, "recover"), "no group has lost its majority");
 }

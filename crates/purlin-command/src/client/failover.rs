@@ -41,25 +41,36 @@ impl Client {
                 && problem.outcome == Outcome::NotDone
                 && problem.code.as_deref().is_some_and(|code| NO_MAJORITY.contains(&code))
                 && matches!(problem.advice, Advice::RetryElsewhere(_))
-                && let Some(other) = self.ready_node_except(api, &problem.node).await
+                && let Some(other) = self.ready_node(api, Some(&problem.node)).await
             {
-                return other.send(request).await;
+                return api.at(&other).send(request).await;
             }
             result
         })
     }
 
-    async fn ready_node_except(
+    /// Returns a client for the first node that reports readiness, or this client if none does.
+    #[doc(hidden)]
+    pub async fn preferring_ready(&self) -> Self {
+        let has_choice = self.endpoints.len() > 1 && self.endpoints[0].member.is_none();
+        let ready = match self.api.as_ref().ok().filter(|_| has_choice) {
+            Some(api) => self.ready_node(api, None).await,
+            None => None,
+        };
+        ready.map_or_else(|| self.clone(), |url| self.at(url.as_str()))
+    }
+
+    async fn ready_node(
         &self,
         api: &purlin_client::Client,
-        refusing: &NodeUrl,
-    ) -> Option<purlin_client::Client> {
+        except: Option<&NodeUrl>,
+    ) -> Option<NodeUrl> {
         let urls = self.endpoints.iter().filter_map(|it| it.url.parse::<NodeUrl>().ok());
         let check = |url| {
             let node = api.at(&url);
-            async move { node.call(CheckReady::new(), ()).await.map(|_| node) }.boxed()
+            async move { node.call(CheckReady::new(), ()).await.map(|_| url) }.boxed()
         };
-        let checks = Some(Vec::from_iter(urls.filter(|url| url != refusing).map(check)));
+        let checks = Some(Vec::from_iter(urls.filter(|url| Some(url) != except).map(check)));
         let first = select_ok(checks.filter(|it| !it.is_empty())?);
         Some(timeout(PROBE_WITHIN, first).await.ok()?.ok()?.0)
     }

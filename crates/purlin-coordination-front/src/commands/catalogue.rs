@@ -28,7 +28,7 @@ Examples:
   purlin safe-to-stop n2 --wait 10m --hold 5m && ssh n2 reboot
 
 Exit code 0: each Raft group in which the node votes keeps a majority without it, and those voters are
-caught up. Exit code 1 names the group that needs the node.
+caught up. No other node is still copying replicated data. Exit code 1 names what needs the node.
 
 Without --hold, two callers can both get 0 for different nodes. A hold makes other checks and drains count
 the node as stopped, until its time ends or the node has started again.")]
@@ -110,6 +110,7 @@ pub(super) async fn safe_to_stop(
 ) -> CommandResult {
     let (name, started, mut noted) = (&args.member, Instant::now(), None);
     let safe = loop {
+        let client = client.preferring_ready().await;
         let result = match args.hold {
             None => client.call_within(api::CheckStop::new(name), (), CHECK_WITHIN).await,
             Some(hold) => {
@@ -189,6 +190,8 @@ pub(super) async fn recover(
         .filter(|name| !name.is_empty())
         .collect();
     let request = build!(RecoveryRequest { lost, yes_lose: args.yes_lose });
+    // A node that is cut off would advise a recovery of a cluster that works.
+    let client = client.preferring_ready().await;
     if args.yes_lose && !output.is_json() {
         output.note(
             "asking all members for their logs, and recovering; groups work again after a few seconds, and are then copied to the running nodes",
