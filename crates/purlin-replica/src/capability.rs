@@ -1,5 +1,6 @@
 //! Starts and stops the replica sets behind data, flags, caches, names and supervisors.
 
+mod copying;
 mod data;
 mod flags;
 mod folder;
@@ -17,6 +18,7 @@ use purlin_host::{
     node::Stage,
 };
 
+use self::copying::FirstCopy;
 pub use self::{
     data::{DataCapability, DataSets},
     flags::FlagsCapability,
@@ -40,13 +42,15 @@ pub struct ReplicaSets {
     section: ReplicaSection,
     /// The started sets, each with its policy for writes while the node leaves.
     started: Mutex<Vec<(ReplicaSet, LateWrites)>>,
+    /// The durable sets that may still lack the state of a neighbour.
+    copying: Mutex<Vec<(&'static str, ReplicaSet, FirstCopy)>>,
 }
 
 impl Capability for ReplicaCapability {
     const NAME: &str = "replicas";
     const KEYS: &[KeySpec] = section::KEYS;
     const METRICS: &[Metric] = &[];
-    const METHODS: &[(&str, Grant)] = &[];
+    const METHODS: &[(&str, Grant)] = &[(copying::METHOD, Grant::Member)];
     const AFTER: &[&str] = &[];
     const RESERVED: &[Reserved] = &[];
 
@@ -61,8 +65,9 @@ impl Capability for ReplicaCapability {
         Vec::new()
     }
 
-    async fn start(self, _: &Host, section: ReplicaSection) -> Result<ReplicaSets, BoxError> {
-        Ok(ReplicaSets { section, started: Mutex::default() })
+    async fn start(self, host: &Host, section: ReplicaSection) -> Result<ReplicaSets, BoxError> {
+        copying::serve(host)?;
+        Ok(ReplicaSets { section, started: Mutex::default(), copying: Mutex::default() })
     }
 }
 
@@ -92,10 +97,13 @@ impl ReplicaSets {
         {
             folder::check(data, dir)?;
         }
-        let (journal, hlc) = (sets.section.journal, Arc::clone(host.hlc()));
+        let (name, journal, hlc) = (config.name, sets.section.journal, Arc::clone(host.hlc()));
         let set = ReplicaSet::start_with(config, journal, host.transport()?, hlc, host.fork_rng())?;
         set.leave_with(cluster, late);
         sets.started.lock().push((set.clone(), late));
+        if set.is_durable() {
+            sets.copying.lock().push((name, set.clone(), FirstCopy::new(host.clock().now())));
+        }
         if host.stage() >= Stage::Stopping || cluster.is_draining() {
             // The running drain or shutdown may not wait for this set, so its writes could be lost.
             set.close().now_or_never();
@@ -151,16 +159,17 @@ impl Service for ReplicaSets {
         }
     }
 
-    async fn may_drain(&self, _: &Host) -> Result<(), Objection> {
-        Ok(())
+    async fn may_drain(&self, host: &Host) -> Result<(), Objection> {
+        let need = Self::need(host, &host.id().name).await;
+        need.map_or(Ok(()), |text| Err(Objection::new("copying", text)))
     }
 
     fn backup(&self) -> Backup<'_> {
         Backup::Nothing("the capability of each set decides")
     }
 
-    async fn alarms(&self, _: &Host) -> Vec<Alarm> {
-        Vec::new()
+    async fn alarms(&self, host: &Host) -> Vec<Alarm> {
+        Vec::from_iter(self.copying_alarm(host))
     }
 
     async fn facts(&self, _: &Host, facts: &mut Facts) {

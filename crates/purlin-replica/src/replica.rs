@@ -51,7 +51,10 @@ use crate::{
     overlay::{self, Effects, Overlay},
     slot::Slot,
     store::Changed,
-    sync::{ContextSize, Counters, Input, InterestBacklogFull, Lag, Membership, Output, Sync},
+    sync::{
+        ContextSize, Counters, FirstFetches, Input, InterestBacklogFull, Lag, Membership, Output,
+        Sync,
+    },
     view::View,
     wire::Versions,
 };
@@ -325,6 +328,10 @@ impl ReplicaSet {
         let missing = overlay.missing(&sync, self.inner.clock.now(), members);
         overlay.wake_at().into_iter().for_each(|at| self.inner.wake_by(at));
         missing
+    }
+
+    pub(crate) fn first_fetches(&self) -> FirstFetches {
+        self.inner.sync.lock().first_fetches()
     }
 
     /// Changes which keys this node keeps.

@@ -35,6 +35,7 @@ use std::{
 
 use purlin_core::{Instant, NodeId, Rng, WallTime, backoff::Backoff, hlc::NodeTag};
 
+pub(crate) use self::compare::FirstFetches;
 use self::{compare::Pull, delivery::MissedWrites, incarnations::Incarnations};
 pub use self::{
     greeting::InterestBacklogFull,
@@ -210,6 +211,8 @@ struct Peer {
     last_caught_up: Option<Instant>,
     /// The number of the last completed comparison with the peer, or 0.
     completed: u64,
+    /// Whether a comparison with the peer has run to its end, even if it skipped invalid entries.
+    has_fetched: bool,
     /// Set while the peer may have values that it has not streamed to this replica.
     fetch_first: Option<forward::FetchFirst>,
     /// Whether the overlay knows that a comparison with the peer would change nothing.
@@ -592,6 +595,7 @@ impl Sync {
             compare: true,
             last_caught_up: None,
             completed: 0,
+            has_fetched: false,
             fetch_first: Some(forward::FetchFirst::after(self.counters.compared)),
             is_settled: false,
             handshake: Handshake::Pending,

@@ -9,6 +9,7 @@ mod present {
     use purlin::{
         Node,
         consensus::{Raft, Role},
+        coordination::CoordinationCapability,
     };
     use purlin_api::{
         cluster::AlarmReport,
@@ -17,10 +18,20 @@ mod present {
     use purlin_coordination_front as front;
     pub(crate) use purlin_coordination_front::DrainGuard;
     use purlin_core::NodeName;
+    use purlin_replica::ReplicaSets;
     use purlin_route::{ClusterHost, Problem};
 
-    /// Lets other members ask for this node's groups, and for its intent to drain.
+    /// Lets other members ask for this node's groups, and for its intent to drain. Adds replicated data to
+    /// the check of a stop.
     pub(crate) fn start(node: &Node) -> DrainGuard {
+        let weak = node.host().downgrade();
+        let coordination = node.host().started::<CoordinationCapability>();
+        if let Some(catalogue) = coordination.and_then(|it| it.catalogue()) {
+            catalogue.check_stops_with(move |name| {
+                let host = weak.upgrade();
+                Box::pin(async move { ReplicaSets::need(&host?, &name).await })
+            });
+        }
         let host = ClusterHost::of(node.host());
         front::register_rpc(&host);
         DrainGuard::start(&host)

@@ -14,6 +14,7 @@ use std::{
 
 use purlin_cluster::drain::Phase;
 use purlin_core::NodeName;
+use purlin_host::BoxFuture;
 
 use super::Catalogue;
 use crate::{client::KvError, machine::limits};
@@ -31,6 +32,9 @@ pub enum Mark {
 
 /// The marks in force, each with the revision at which it was made.
 pub type Marks = BTreeMap<(NodeName, Mark), u64>;
+
+pub(super) type StopCheck =
+    Box<dyn Fn(NodeName) -> BoxFuture<'static, Option<String>> + Send + Sync>;
 
 impl Mark {
     fn word(self) -> &'static str {
@@ -105,6 +109,19 @@ impl Catalogue {
     #[purlin_macros::compiled_once]
     pub async fn unmark(&self, node: &NodeName, mark: Mark) -> Result<(), KvError> {
         self.kv().delete(&mark.key(node), None).await.map(drop)
+    }
+
+    /// Registers the check behind [`Catalogue::other_need`]. Only the first call counts.
+    pub fn check_stops_with(
+        &self,
+        check: impl Fn(NodeName) -> BoxFuture<'static, Option<String>> + Send + Sync + 'static,
+    ) {
+        self.0.stop_check.get_or_init(|| Box::new(check));
+    }
+
+    /// Explains why data outside the Raft groups needs `node` to keep running.
+    pub async fn other_need(&self, node: &NodeName) -> Option<String> {
+        self.0.stop_check.get()?(node.clone()).await
     }
 
     /// Counts the drain requests that this node is checking. A drain needs no mark, so that it works

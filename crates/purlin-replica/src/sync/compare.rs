@@ -1,11 +1,11 @@
 //! Anti-entropy: finds differences by comparing digests and fetches them in bounded pieces.
 
-use std::collections::BTreeSet;
+use std::{borrow::Cow, collections::BTreeSet};
 
 use purlin_core::{Instant, NodeId, WallTime, hlc::NodeTag};
-use purlin_crdt::{DotLookup as _, DotStore as _, Dots};
+use purlin_crdt::{CausalContext, DotLookup as _, DotStore as _, Dots};
 
-use super::{Output, Sync, cell_weight};
+use super::{Handshake, Output, Peer, Sync, cell_weight};
 use crate::{
     context::{self, ScopedContext, ScopedContexts},
     digest::{FANOUT, Leaf},
@@ -14,6 +14,9 @@ use crate::{
     store::{Changed, Entries, Joined},
     wire::{GreetingNumbers, Message, Piece, Session},
 };
+
+/// A causal context with more gaps is not stored whole with each piece.
+const GAPS_IN_PIECE_MAX: usize = 16;
 
 /// An anti-entropy session that this replica started.
 #[derive(Debug)]
@@ -61,6 +64,17 @@ pub(super) struct PiecesHeader {
     pub(super) next: Option<Slot>,
 }
 
+/// The progress of the first comparison with each neighbour.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct FirstFetches {
+    /// The number of neighbours that have answered the greeting.
+    pub(crate) neighbours: usize,
+    /// Whether one of them may still have entries that this replica lacks.
+    pub(crate) is_incomplete: bool,
+    /// The entries that all comparisons have fetched so far.
+    pub(crate) entries: u64,
+}
+
 impl Pull {
     /// Marks branches for a recheck after another neighbour changed their entries. The peer may
     /// have removed those entries, but sends nothing for a branch that was compared before they
@@ -83,6 +97,28 @@ impl Pull {
 }
 
 impl Sync {
+    pub(crate) fn first_fetches(&self) -> FirstFetches {
+        let answered = self.peers.values().filter(|peer| peer.handshake != Handshake::Pending);
+        FirstFetches {
+            neighbours: answered.clone().count(),
+            is_incomplete: answered.clone().any(|peer| self.may_lack_entries_of(peer)),
+            entries: self.counters.entries_pulled,
+        }
+    }
+
+    fn may_lack_entries_of(&self, peer: &Peer) -> bool {
+        // A replica also compares itself with a new, empty neighbour, and that takes many round trips.
+        let is_covered = match peer.pull.as_ref().map(|pull| &pull.stage) {
+            Some(Stage::Fetching { seen, .. }) => {
+                let ours = self.store.history().contexts();
+                seen.iter().all(|theirs| ours.iter().all(|ours| ours.seen.covers(&theirs.seen)))
+            }
+            _ => false,
+        };
+        let shares_keys = matches!(peer.handshake, Handshake::Agreed(_)) && !peer.shared.is_none();
+        shares_keys && !peer.has_fetched && !is_covered
+    }
+
     /// Starts anti-entropy with a neighbour, or defers it until greetings are exchanged and no
     /// session with it is running.
     pub(super) fn compare(&mut self, now: Instant, with: &NodeId, out: &mut Vec<Output>) {
@@ -399,11 +435,40 @@ impl Sync {
         self.counters.entries_pulled += piece.entries.len() as u64;
         let (start, end) = piece.range();
         let mut joined = Joined::new(self.forwards_fetched());
-        self.store.join_piece(&keys, &start, end.as_ref(), &piece.entries, seen, &mut joined);
-        self.persist(out, || Record::Piece { piece, keys, theirs: seen.to_vec() });
+        let theirs = self.context_for_piece(&piece, seen);
+        self.store.join_piece(&keys, &start, end.as_ref(), &piece.entries, &theirs, &mut joined);
+        self.persist(out, || Record::Piece { piece, keys, theirs: theirs.into_owned() });
         self.forward(from, &mut joined);
         self.after_change(from, joined.changed, out);
         Ok(())
+    }
+
+    /// Returns the part of a peer's causal contexts that the join of `piece` needs.
+    ///
+    /// A peer that is still copying has about one gap for each entry. If the record of each piece had all
+    /// of them, the journal would grow with the square of the entries.
+    fn context_for_piece<'a>(
+        &self,
+        piece: &Piece,
+        seen: &'a [ScopedContext],
+    ) -> Cow<'a, [ScopedContext]> {
+        if seen.iter().all(|it| it.seen.gaps() <= GAPS_IN_PIECE_MAX) {
+            return Cow::Borrowed(seen);
+        }
+        let (start, end) = piece.range();
+        let cells = || self.store.range(&start, end.as_ref()).chain(piece.entries.iter());
+        let restrict = |theirs: &ScopedContext| {
+            let mut seen = CausalContext::new();
+            for (_, cell) in cells() {
+                cell.dots(&mut |dot| {
+                    if theirs.seen.contains(dot) {
+                        seen.insert(dot);
+                    }
+                });
+            }
+            ScopedContext { keys: theirs.keys.clone(), seen }
+        };
+        seen.iter().map(restrict).collect()
     }
 
     fn finish_pull(
@@ -418,7 +483,7 @@ impl Sync {
         let is_partial = matches!(pull.stage, Stage::Fetching { partial: true, .. });
         let number = pull.number;
         let Some(peer) = self.peers.get_mut(from) else { return };
-        peer.pull = None;
+        (peer.pull, peer.has_fetched) = (None, true);
         peer.fetch_first.iter_mut().for_each(|first| first.comparison_ended(number));
         if is_partial {
             // The replica has not caught up. The next comparison requests the skipped entries

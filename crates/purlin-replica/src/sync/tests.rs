@@ -711,3 +711,47 @@ fn only_shared_keys_are_replicated() {
     cluster.deliver_all();
     assert!(cluster.has(1, "x:2"));
 }
+
+/// Returns `a`, which has every second of 2,000 entries and has removed one, and the durable `b`, which has
+/// fetched them. `b` had the removed entry before.
+fn fetched_from_a_partial_copy() -> TestCluster {
+    let config = SyncConfig { durable: true, ..SyncConfig::default() };
+    let mut cluster = TestCluster::with(["a", "b"], config);
+    let (writer, at) = (NodeTag::of(&id("w")), Hlc::new(&id("w")).now(WALL).unwrap());
+    let mut receive = |n: usize, counter: u64| {
+        let dot = purlin_core::Dot { node: writer, counter };
+        let cell = Cell::one(dot, StampedValue { at, expires: None, value: b"v"[..].into() });
+        let entries = Entries::one(slot(&format!("k{counter}")), cell);
+        let record = Record::Update(Update::new(entries, std::iter::once(dot).collect()));
+        cluster.nodes[n].sync.recover(&record);
+        cluster.nodes[n].outputs.push(Output::Persist(record));
+    };
+    (1..=1_000).for_each(|half| receive(0, 2 * half));
+    [2, 3].into_iter().for_each(|counter| receive(1, counter));
+    cluster.write(0, "k2", |store, slot, _| Ok(store.remove(&slot).unwrap())).unwrap();
+    cluster.connect();
+    cluster
+}
+
+fn journal(replica: &TestReplica) -> impl Iterator<Item = &Record> {
+    replica
+        .outputs
+        .iter()
+        .filter_map(|it| if let Output::Persist(record) = it { Some(record) } else { None })
+}
+
+#[test]
+fn the_journal_of_a_fetch_from_a_partial_copy_grows_with_the_entries_alone() {
+    let cluster = fetched_from_a_partial_copy();
+    let bytes: usize = journal(&cluster.nodes[1]).map(|it| it.encode().len()).sum();
+    assert!(bytes < 200 * 1_000, "{bytes} bytes for 1,000 entries");
+}
+
+#[test]
+fn the_pieces_from_a_partial_copy_replay_to_the_same_entries() {
+    let cluster = fetched_from_a_partial_copy();
+    let mut replayed = Sync::new(SyncConfig::default(), &id("b"), Instant::ZERO, Rng::from_seed(7));
+    journal(&cluster.nodes[1]).for_each(|record| replayed.recover(record));
+    assert!(replayed.store().iter().eq(cluster.nodes[1].sync.store().iter()));
+    assert_eq!(["k2", "k3", "k4"].map(|key| cluster.has(1, key)), [false, true, true]);
+}

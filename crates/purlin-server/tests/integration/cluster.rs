@@ -113,6 +113,7 @@ pub(crate) struct TestCluster {
     servers: Mutex<Vec<Option<Server>>>,
     urls: Vec<String>,
     pub(crate) http: reqwest::Client,
+    pub(crate) authority: DevAuthority,
 }
 
 impl TestCluster {
@@ -162,8 +163,8 @@ impl TestCluster {
         dir: Option<&std::path::Path>,
         voters: Option<String>,
     ) -> Self {
-        let authority = DevAuthority::new().unwrap();
         let mut cluster = Self {
+            authority: DevAuthority::new().unwrap(),
             nodes: Vec::new(),
             servers: Mutex::default(),
             urls: Vec::new(),
@@ -199,7 +200,7 @@ impl TestCluster {
                     .name(format!("n{at}"))
                     .cluster_name("test")
                     .zone(format!("zone-n{zone}"))
-                    .dev(&authority)
+                    .dev(&cluster.authority)
                     .join(seeds.clone())
                     .http_addr(addr)
                     .start()

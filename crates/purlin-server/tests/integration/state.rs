@@ -1,6 +1,11 @@
 //! Replicated state and flags over real HTTP, against real clusters on loopback.
 
 use crate::cluster::{TestCluster, eventually};
+use purlin_net::{
+    ChannelId,
+    fault::{Direction, Effect, FaultRule, Lane},
+};
+use purlin_server::HttpConfig;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
@@ -599,5 +604,41 @@ async fn the_audit_trail_of_a_flag_needs_the_token() {
     assert!(flag["audit_note"].as_str().unwrap().contains("needs the token"), "{flag}");
     let flag = audited(&cluster, 0, "/v1/flags/f", 1).await;
     assert_eq!((&flag["audit"][0]["why"], flag.get("audit_note")), (&json!("launch"), None));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn readiness_and_safe_to_stop_wait_for_a_node_that_copies_replicated_data() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = TestCluster::start_with_voters(2, 1, dir.path()).await;
+    (0..500).for_each(|key| _ = cluster.node(0).crdt().grow(key.to_string(), 1).unwrap());
+    let faults = [0, 1].map(|at| cluster.node(at).transport().faults());
+    let (by, jitter) = (std::time::Duration::from_millis(200), std::time::Duration::ZERO);
+    let slow = FaultRule {
+        peer: Some("n3".parse().unwrap()),
+        lane: Lane::Channel(ChannelId::STREAM),
+        direction: Direction::Outgoing,
+        effect: Effect::Delay { by, jitter },
+    };
+    faults.iter().for_each(|it| _ = it.add(slow.clone()).unwrap());
+    let new = purlin::Node::builder().name("n3").cluster_name("test").dev(&cluster.authority);
+    let new = new.data_dir(dir.path().join("n3")).join([cluster.node(0).cluster_addr()]);
+    let new = new.start().await.unwrap();
+    let bound = purlin_server::bind(HttpConfig::new("127.0.0.1:0".parse().unwrap())).await.unwrap();
+    let urls = [
+        format!("http://{}/v1/health/ready", bound.local_addr()),
+        format!("{}/v1/raft/safe-to-stop/n2", cluster.url(0)),
+    ];
+    let _server = bound.serve(new.clone());
+    for url in &urls {
+        let names_the_copy =
+            |body: &Value| body.to_string().contains("is still copying").then_some(());
+        eventually(url, async || names_the_copy(&cluster.try_get(url).await.1)).await;
+    }
+    faults.iter().for_each(|it| it.clear());
+    for url in &urls {
+        eventually(url, async || cluster.try_get(url).await.0.is_success().then_some(())).await;
+    }
+    assert_eq!(new.crdt().status().keys, 500);
     cluster.stop().await;
 }

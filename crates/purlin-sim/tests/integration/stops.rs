@@ -1,11 +1,11 @@
-//! Which voters count when a node is about to stop.
+//! Which voters and copies count when a node is about to stop.
 //!
 //! These tests need the links and the disks of several complete nodes.
 
-use purlin::Node;
-use purlin_sim::{World, secs};
+use purlin::{Node, replica::ReplicaSets};
+use purlin_sim::{World, ms, secs};
 
-use crate::catalogue::{catalogue, cluster, names};
+use crate::catalogue::{catalogue, cluster, names, with_spares};
 
 fn led_by_a() -> World {
     let mut world = cluster(|node| node);
@@ -53,4 +53,44 @@ fn a_voter_whose_disk_is_almost_full_does_not_count_for_a_stop() {
     let mut world = led_by_a();
     world.disk("c").limit(world.disk("c").bytes() + (1 << 20));
     assert!(need(&mut world, "b").is_some());
+}
+
+/// Returns a cluster in which `c` has just started with a new disk, and fetches 500 entries over slow links.
+fn copying_to_c() -> World {
+    let mut world = with_spares(&[]);
+    let fill = |node: &Node| {
+        (0..500).for_each(|key| _ = node.crdt().grow(key.to_string(), 1).unwrap());
+    };
+    world.at("a", fill).unwrap();
+    world.run_for(secs(5)).unwrap().crash("c").lose_disk("c").delay(ms(20), ms(0));
+    world.restart("c").unwrap().run_for(secs(3)).unwrap();
+    world
+}
+
+fn is_ready(world: &mut World, name: &str) -> bool {
+    world
+        .on(name, async |node: Node| ReplicaSets::unready_reason(node.host()).await)
+        .unwrap()
+        .is_none()
+}
+
+#[test]
+fn a_node_with_a_new_disk_is_ready_only_when_it_has_all_replicated_data() {
+    let mut world = copying_to_c();
+    assert!(!is_ready(&mut world, "c"));
+    assert!((0..100).any(|_| is_ready(&mut world, "c")));
+    assert_eq!(world.at("c", |node| node.crdt().status().keys), Some(500));
+}
+
+#[test]
+fn the_nodes_that_supply_replicated_data_stay_ready() {
+    assert!(is_ready(&mut copying_to_c(), "a"));
+}
+
+#[test]
+fn only_the_node_that_copies_replicated_data_may_drain_meanwhile() {
+    let mut world = copying_to_c();
+    let codes =
+        async |node: Node| Vec::from_iter(node.host().objections().await.iter().map(|it| it.code));
+    assert_eq!(["a", "c"].map(|name| world.on(name, codes).unwrap()), [vec!["copying"], vec![]]);
 }
