@@ -82,12 +82,14 @@ async fn lost_elsewhere(node: &ClusterHost, running: &[GroupStatus]) -> Vec<Alar
     lost.into_iter().map(|it| cluster_alarm("no_majority", Severity::Error, text(it))).collect()
 }
 
-/// Returns why this node is not ready: `main` has no majority, or a vote of this node is not restored.
+/// Returns why this node is not ready: `main` has no majority, or a vote of this node is not restored or not configured.
 ///
 /// Another group without a majority does not count, or one lost shard would stop all its members.
 pub async fn unready_reason(node: &ClusterHost) -> Option<String> {
     let service = node.service::<CoordinationCapability>();
-    let (raft, main) = (service.raft()?, service.main()?);
+    let Some((raft, main)) = service.raft().zip(service.main()) else {
+        return service.missing_raft(node).await;
+    };
     let statuses = Vec::from_iter(main.status());
     let alarms = Box::pin(alarms_of(node, raft, &statuses, None)).await;
     match alarms.into_iter().find(|it| it.severity == Severity::Error) {

@@ -137,7 +137,8 @@ async fn check_once(
         .marks()
         .await
         .map_err(|error| not_safe(name, &format!("group main does not answer: {error}")))?;
-    let (survey, mut stopping) = Box::pin(survey(node, catalogue, name)).await;
+    let ((survey, mut stopping), other_need) =
+        tokio::join!(Box::pin(survey(node, catalogue, name)), catalogue.other_need(name));
     let groups = survey.majorities(&BTreeSet::new());
     if node.cluster().view().get(name).is_none() && !groups.iter().any(|it| it.has_voter(name)) {
         let detail = format!("{name} is no member and no voter: see `purlin members`");
@@ -151,7 +152,7 @@ async fn check_once(
     stopping.remove(name);
     let why = groups.iter().find_map(|group| group.needs(name, &stopping));
     let why = match why.or_else(|| survey.needs_silent(name)) {
-        None => catalogue.global_need(name, &survey).await,
+        None => catalogue.global_need(name, &survey).await.or(other_need),
         why => why,
     };
     let Some(mut why) = why else { return Ok(own.is_some()) };
@@ -160,6 +161,28 @@ async fn check_once(
         why += &format!(" (a hold counts {others} as stopped)");
     }
     Err(not_safe(name, &why))
+}
+
+/// Explains why `group` must not get these `voters`, if the stops that are reserved would then end its majority.
+pub(crate) async fn conflicting_hold(
+    node: &ClusterHost,
+    group: &str,
+    voters: &BTreeSet<NodeName>,
+) -> Option<String> {
+    let catalogue = node.service::<CoordinationCapability>().catalogue()?;
+    let (marks, view) = (catalogue.known_marks(REPLY_TIMEOUT).await, node.cluster().view());
+    let runs = |name: &NodeName| view.get(name).is_some_and(|it| it.is_reachable());
+    let held =
+        BTreeSet::from_iter(held(&marks, u64::MAX).filter(|it| voters.contains(it) && runs(it)));
+    let remaining = voters.difference(&held).filter(|it| runs(it)).count();
+    (!held.is_empty() && remaining * 2 <= voters.len()).then(|| {
+        format!(
+            "a hold has reserved the stop of {}, and group {group} would then have {remaining} of {} voters: choose \
+             other voters, or wait until the hold has ended",
+            Vec::from_iter(held.iter().map(NodeName::as_str)).join(", "),
+            voters.len()
+        )
+    })
 }
 
 fn not_safe(name: &NodeName, why: &str) -> Problem {

@@ -6,6 +6,7 @@ mod facts;
 mod history;
 mod leases;
 mod metrics;
+mod missing_raft;
 mod section;
 mod voters;
 
@@ -21,7 +22,9 @@ use purlin_pubsub::PubSubCapability;
 use purlin_services::lease::Fencing;
 
 pub use self::section::RaftSection;
-use self::{delivery::TopicDelivery, leases::GroupLeases, voters::VoterCheck};
+use self::{
+    delivery::TopicDelivery, leases::GroupLeases, missing_raft::MissingRaft, voters::VoterCheck,
+};
 use crate::{
     Coordination, Coordinator,
     catalogue::{self, Catalogue, MAIN},
@@ -33,7 +36,7 @@ use crate::{
 pub struct CoordinationCapability {}
 
 /// A node's Raft service and the group `main`. Each method returns `None` if `raft.voters` is empty.
-pub struct CoordinationService(Option<Running>);
+pub struct CoordinationService(Option<Running>, MissingRaft);
 
 struct Running {
     section: RaftSection,
@@ -128,7 +131,7 @@ impl Capability for CoordinationCapability {
         let delivery = TopicDelivery::start(rpc, host.get::<PubSubCapability>()?)?;
         voters::serve(rpc, voters)?;
         if voters.is_empty() {
-            return Ok(CoordinationService(None));
+            return Ok(CoordinationService(None, MissingRaft::default()));
         }
         for voter in voters.iter().filter(|voter| voter.is_digits()) {
             tracing::warn!(
@@ -162,7 +165,7 @@ impl Capability for CoordinationCapability {
         let fencing = Fencing { leases, ttl: section.singleton_lease };
         let _voter_check = VoterCheck::start(rpc, voters);
         tokio::spawn(history::found(host.downgrade(), started));
-        Ok(CoordinationService(Some(Running {
+        let running = Running {
             section,
             raft,
             main,
@@ -171,7 +174,8 @@ impl Capability for CoordinationCapability {
             catalogue,
             catalogue_task,
             _voter_check,
-        })))
+        };
+        Ok(CoordinationService(Some(running), MissingRaft::default()))
     }
 }
 
@@ -201,6 +205,13 @@ impl CoordinationService {
         self.0.as_ref().map(|running| &running.catalogue)
     }
 
+    /// Explains the mistake if this node has no `raft.voters`, although the group `main` counts on its vote.
+    #[doc(hidden)]
+    #[purlin_macros::compiled_once]
+    pub async fn missing_raft(&self, host: &Host) -> Option<String> {
+        self.1.check(host.rpc().ok().filter(|_| self.0.is_none())?).await
+    }
+
     /// Returns the leases of `main`, with the lease duration of singletons.
     #[must_use]
     pub fn fencing(&self) -> Option<&Fencing> {
@@ -224,8 +235,9 @@ impl Service for CoordinationService {
         Backup::Records
     }
 
-    async fn alarms(&self, _: &Host) -> Vec<Alarm> {
-        self.0.iter().flat_map(alarms::of).collect()
+    async fn alarms(&self, host: &Host) -> Vec<Alarm> {
+        let missing = self.missing_raft(host).await.map(|text| Alarm::error("group", text));
+        self.0.iter().flat_map(alarms::of).chain(missing).collect()
     }
 
     async fn facts(&self, _: &Host, facts: &mut Facts) {

@@ -77,7 +77,7 @@ pub(crate) use self::{
     global::{NEED_METHOD, TOLERANCE_METHOD},
     links::LINKS_METHOD,
     settings::AUTOPILOT_KEY,
-    survey::{RECOVER_METHOD, SURVEY_METHOD},
+    survey::{RECOVER_METHOD, SURVEY_METHOD, voters_of_main},
     write_back::WRITE_BACK_METHOD,
 };
 
@@ -133,6 +133,7 @@ struct Inner {
     drain_intents: Arc<AtomicUsize>,
     openers: Mutex<Vec<votes::Opener>>,
     shard_sizes: OnceLock<growth::ShardSizes>,
+    stop_check: OnceLock<marks::StopCheck>,
     /// What a recovered group applies first, by the name of its machine.
     raises: Mutex<BTreeMap<&'static str, founding::Raise>>,
     digests: Arc<Digests>,
@@ -190,6 +191,7 @@ impl Catalogue {
             drain_intents: Arc::default(),
             openers: Mutex::default(),
             shard_sizes: OnceLock::new(),
+            stop_check: OnceLock::new(),
             raises: Mutex::default(),
             digests: Digests::serve(raft, host.rpc()?, scrub_every)?,
             global: OnceLock::new(),

@@ -107,6 +107,17 @@ fn a_hold_lets_only_one_of_three_voters_stop() {
 }
 
 #[test]
+fn a_change_of_voters_is_refused_if_the_reserved_stops_would_end_its_majority() {
+    let cluster = Cluster::start(4);
+    wait_for(&cluster, 1, "raft members main --voters n1,n2,n3", 0, "");
+    wait_for(&cluster, 1, "safe-to-stop n1 --hold 10m", 0, "reserved");
+    wait_for(&cluster, 1, "safe-to-stop n4 --hold 10m", 0, "reserved");
+    let (code, text) = run(&cluster, 2, "raft members main --voters n1,n2,n4");
+    assert!(code == Some(1) && text.contains("reserved the stop of n1, n4"), "{text}");
+    wait_for(&cluster, 2, "raft members main --voters n2,n3,n4", 0, "");
+}
+
+#[test]
 fn the_autopilot_gives_the_votes_of_a_dead_node_to_another() {
     let cluster = filled(4);
     wait_for(&cluster, 1, "raft members main --voters n1,n2,n3", 0, "");
@@ -324,6 +335,21 @@ fn main_does_not_start_empty_if_only_the_configuration_records_it() {
     wait_for(&cluster, 2, "recover", 1, "starts EMPTY");
     wait_for(&cluster, 2, "recover --yes-lose", 0, "");
     wait_for(&cluster, 2, "status", 0, "tolerates 1 failure");
+}
+
+#[test]
+fn a_replacement_of_a_voter_without_raft_is_an_error_and_not_ready() {
+    let mut cluster = Cluster::start(3);
+    wipe(&cluster, 1);
+    let path = cluster.dir().join("n1/purlin.toml");
+    let config = fs::read_to_string(&path).unwrap();
+    let lines = Vec::from_iter(config.lines().filter(|line| !line.starts_with("voters")));
+    fs::write(path, lines.join("\n")).unwrap();
+    cluster.start_node(1);
+    wait_for(&cluster, 2, "status", 1, "n1 is a voter of group main, but has no raft.voters");
+    let says_why =
+        || reply_lines(&cluster, "/v1/health/ready").find(|it| it.contains("has no raft.voters"));
+    wait_until_or("readiness names the missing key", TIMEOUT, says_why, || cluster.logs());
 }
 
 #[test]

@@ -32,7 +32,7 @@ use purlin_host::GroupMembers;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use crate::{groups, removal};
+use crate::{groups, removal, stops};
 
 /// The timeout of a leadership transfer and of other short management requests.
 const TRANSFER_WITHIN: Duration = Duration::from_secs(10);
@@ -96,6 +96,9 @@ async fn members(
     let done = !request.dry_run;
     if done {
         let Members { voters, learners } = &members;
+        if let Some(why) = Box::pin(stops::conflicting_hold(context.host(), &group, voters)).await {
+            return Err(manage_problem(ManageError::Refused(why)));
+        }
         let deadline = Instant::now() + MEMBERS_WITHIN;
         raft.set_members(&group, voters, learners, MEMBERS_WITHIN).await.map_err(manage_problem)?;
         let catalogue = context.host().service::<CoordinationCapability>().catalogue();

@@ -11,7 +11,7 @@ use purlin_net::rpc::{CallError, CallOptions, Method, ServeError};
 use tokio::task::AbortHandle;
 
 /// Returns `raft.voters` of the called node.
-const VOTERS: Method<(), BTreeSet<NodeName>> = Method::new("purlin.voters");
+pub(super) const VOTERS: Method<(), BTreeSet<NodeName>> = Method::new("purlin.voters");
 
 /// Delay before retrying a node that did not reply.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
@@ -73,7 +73,7 @@ async fn compare(rpc: MembersRpc, mut known: VoterSets) {
 }
 
 /// Returns the alive neighbours and `voters`. In a full mesh, every member is a neighbour.
-fn others(cluster: &Cluster, voters: &BTreeSet<NodeName>) -> Vec<NodeId> {
+pub(super) fn others(cluster: &Cluster, voters: &BTreeSet<NodeName>) -> Vec<NodeId> {
     let overlay = cluster.overlay();
     let others = overlay.view.alive().map(|member| &member.id).filter(|id| *id != cluster.node());
     others

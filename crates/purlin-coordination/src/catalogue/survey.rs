@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use purlin_cluster::MemberCallError;
+use purlin_cluster::{MemberCallError, MembersRpc};
 use purlin_consensus::node::{RecoveryPart, Replica};
 use purlin_core::{NodeName, Outcome};
 use purlin_net::rpc::{CallError, Method, ServeError};
@@ -101,6 +101,17 @@ impl Survey {
             }
         }
     }
+}
+
+/// Asks `node` for the voters of `main`. Returns `None` unless it replies with a log that lists some.
+pub(crate) async fn voters_of_main(
+    rpc: &MembersRpc,
+    node: &NodeName,
+    within: Duration,
+) -> Option<BTreeSet<NodeName>> {
+    let (_, mut replicas, _) = rpc.call(node, SURVEY, &vec![MAIN.to_owned()], within).await.ok()?;
+    let voters = replicas.remove(MAIN)?.voters.pop().filter(|it| !it.is_empty())?;
+    Some(voters.into_iter().map(|(voter, ..)| voter).collect())
 }
 
 impl Catalogue {

@@ -8,6 +8,9 @@ use purlin_core::NodeName;
 use purlin_handler::build;
 use purlin_shards::Shards;
 
+/// The group in which a cell keeps its tenants.
+const TENANTS: &str = "purlin.cells";
+
 /// The results of all rounds of one recovery.
 #[derive(Debug)]
 pub(super) struct Reports {
@@ -152,6 +155,9 @@ fn describe<'a>(step: &'a Step, survey: &Survey) -> (&'static str, Option<&'a No
             }
             if step.group == MAIN {
                 text += "; each sequence of this copy skips 1,000,000 numbers, and one that it lacks begins again";
+            }
+            if step.group == TENANTS {
+                text += "; a tenant's standby may have them too: to keep them, run `purlin cells failover` before the recovery";
             }
             ("recover", Some(node), text)
         }
