@@ -1803,8 +1803,8 @@ class Operate(Group):
     def ready(self) -> models.HealthReport:
         """Checks readiness for new work. Responds with 503 if the node is draining, has left or is
         stopping, if no majority of the group `main` acknowledges a leader within 1.5 s, if the disk is
-        full, if it has not regained one of its votes, or if one of its Raft groups has stopped locally
-        or is far behind.
+        full, if it has not regained one of its votes, if it is still copying replicated data, or if one of
+        its Raft groups has stopped locally or is far behind.
 
         GET /v1/health/ready
         """

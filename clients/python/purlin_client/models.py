@@ -57,7 +57,7 @@ class AggregateState(TypedDict):
 class AlarmReport(TypedDict):
     """One current problem and its effect."""
     #: `no_majority`, `no_leader`, `voter_down`, `empty_voter`, `group_lost`, `member_change`,
-    #: `disk`, `certificate`, `group`, `program`, `slow_node`,
+    #: `copying`, `disk`, `certificate`, `group`, `program`, `slow_node`,
     #: `one_way_partition`, `gray_failure`, `clock_offset`, `repeated_elections`, `growing_queue`,
     #: `metastable_overload`, `tokens`, `job_store`, `work_file`, `outbox`, `job_history`,
     #: `event_store`, `event_lag`, `dead_letters`, `damaged_rows`, `table_store`, `table_index`,
