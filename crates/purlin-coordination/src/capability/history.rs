@@ -49,7 +49,10 @@ fn attempt(host: &Host, started: Instant) -> Option<Duration> {
     let has_waited = host.clock().now().saturating_since(started) >= MEMBER_WAIT;
     let expected = host.settings().list("cluster.seeds").len().max(2);
     let raft = host.started::<CoordinationCapability>().and_then(CoordinationService::raft);
-    if (has_waited || cluster.view().alive().count() >= expected)
+    // Later members without a history would adopt that of a second founding, and run beside it.
+    let main = raft.and_then(|raft| raft.stored_replicas(&[MAIN.to_owned()]).remove(MAIN));
+    let has_changed = main.is_some_and(|it| it.members_index > Some(0));
+    if (has_waited || has_changed || cluster.view().alive().count() >= expected)
         && let Some(history) = raft.and_then(|raft| raft.history_as_leader(MAIN))
     {
         transport.found_history(&history.of_main());

@@ -280,3 +280,24 @@ fn a_second_founding_stops_even_if_it_has_added_a_voter() -> Result<(), Failure>
     assert_eq!(get(&mut world, "n2")?, Some(b"kept".to_vec()));
     Ok(())
 }
+
+#[test]
+fn a_second_founding_stops_even_if_the_first_ran_for_only_a_second() -> Result<(), Failure> {
+    let mut world = World::new(1);
+    // These seeds never start, so the first voter waits for them before it founds the history.
+    ["s1", "s2", "s3", "s4"].into_iter().for_each(|name| _ = world.add_stopped(name, |node| node));
+    for name in NAMES {
+        world.start_with(name, |node| node.raft_voters(["n1"]))?;
+    }
+    let set = async |node: Node| {
+        let voters = ["n2", "n3"].map(|name| name.parse().unwrap()).into();
+        node.raft().unwrap().set_members("main", &voters, &[].into(), secs(20)).await
+    };
+    world.run_for(secs(1))?.on("n1", set)?.unwrap();
+    world.run_for(secs(1))?.crash("n2").crash("n3").lose_disk("n1").restart("n1")?;
+    put(world.run_for(secs(15))?, "second")?;
+    world.restart("n2")?.restart("n3")?.run_for(secs(10))?;
+    let reason = world.on("n1", async |node| catalogue(&node).unready_reason().await)?;
+    assert!(reason.is_some_and(|it| it.contains("second founding")));
+    Ok(())
+}
