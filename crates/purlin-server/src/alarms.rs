@@ -13,7 +13,7 @@ use std::{
 
 use purlin::{Node, host::Alarm};
 use purlin_cluster::view::Selector;
-use purlin_core::{Clock, NodeName};
+use purlin_core::{Clock, NodeName, sabotage};
 use purlin_net::{Transport, rpc::Method};
 use purlin_replica::ReplicaSets;
 
@@ -81,7 +81,9 @@ pub(crate) async fn everywhere(node: &Node) -> AlarmsReport {
 pub(crate) async fn unready_reasons(node: &Node) -> Vec<String> {
     let mut reasons = Groups::of(node).problems();
     // This also waits for a node that is joining, whose view lacks the members that the next check asks.
-    reasons.extend(Box::pin(ReplicaSets::unready_reason(node.host())).await);
+    if !sabotage::is_active("ready-before-votes") {
+        reasons.extend(Box::pin(ReplicaSets::unready_reason(node.host())).await);
+    }
     reasons.extend(groups::unready_reason(node).await);
     reasons.extend(
         disk_alarm(&node.config().node.data_dir)
