@@ -443,7 +443,13 @@ impl GroupState {
         self.member()?;
         let requested = self.rpc.clock().continuous();
         let index = self.read_index(deadline).await?;
-        let reached = self.reached(index);
+        let reached = async {
+            match self.member()?.applied().index() >= index {
+                true => self.reached(index).await,
+                // A node that leaves meanwhile receives no more entries.
+                false => Box::pin(self.reached_as_member(index)).await,
+            }
+        };
         tokio::time::timeout_at(deadline, reached).await.map_err(|_late| self.behind(index))??;
         let mut bounded = self.bounded.lock();
         if bounded.is_none_or(|(at, _)| at < requested) {

@@ -316,3 +316,31 @@ fn the_write_of_a_paused_lock_holder_is_refused() -> Result<(), Failure> {
     assert_eq!(get(&mut world, paused, "file")?, Some(led.as_bytes().to_vec()));
     Ok(())
 }
+
+#[test]
+fn a_read_that_waits_for_entries_ends_when_its_node_leaves() -> Result<(), Failure> {
+    let mut world = crate::catalogue::cluster(|node| {
+        node.set("raft.snapshot_every", "10").set("raft.keep_behind", "0")
+    });
+    world.crash("c").run_for(secs(5))?;
+    (0..600).try_for_each(|value| put(&mut world, "a", "k", value.to_string()))?;
+    world.run_for(secs(35))?;
+    // c learns the read index, but the snapshot that it needs never arrives.
+    let bulk = purlin_net::ChannelName::parse("bulk").expect("the channel is built in");
+    world
+        .restart("c")?
+        .cut_channel("a", "c", &bulk)
+        .cut_channel("b", "c", &bulk)
+        .run_for(secs(3))?;
+    let read = world.on("c", async |node| {
+        let kv = node.kv().expect("voters are configured");
+        let leave = async {
+            tokio::time::sleep(ms(500)).await;
+            node.cluster().leave().await
+        };
+        tokio::join!(kv.get("k"), leave).0
+    })?;
+    let error = read.unwrap_err().to_string();
+    assert!(error.contains("has left"), "{error}");
+    Ok(())
+}
