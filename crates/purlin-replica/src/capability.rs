@@ -5,6 +5,7 @@ mod data;
 mod flags;
 mod folder;
 mod section;
+mod stops;
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -50,7 +51,7 @@ impl Capability for ReplicaCapability {
     const NAME: &str = "replicas";
     const KEYS: &[KeySpec] = section::KEYS;
     const METRICS: &[Metric] = &[];
-    const METHODS: &[(&str, Grant)] = &[(copying::METHOD, Grant::Member)];
+    const METHODS: &[(&str, Grant)] = &[(stops::METHOD, Grant::Member)];
     const AFTER: &[&str] = &[];
     const RESERVED: &[Reserved] = &[];
 
@@ -66,7 +67,7 @@ impl Capability for ReplicaCapability {
     }
 
     async fn start(self, host: &Host, section: ReplicaSection) -> Result<ReplicaSets, BoxError> {
-        copying::serve(host)?;
+        stops::serve(host)?;
         Ok(ReplicaSets { section, started: Mutex::default(), copying: Mutex::default() })
     }
 }
@@ -161,7 +162,7 @@ impl Service for ReplicaSets {
 
     async fn may_drain(&self, host: &Host) -> Result<(), Objection> {
         let need = Self::need(host, &host.id().name).await;
-        need.map_or(Ok(()), |text| Err(Objection::new("copying", text)))
+        need.map_or(Ok(()), |text| Err(Objection::new("needs_replica", text)))
     }
 
     fn backup(&self) -> Backup<'_> {

@@ -35,7 +35,7 @@ use std::{
 
 use purlin_core::{Instant, NodeId, Rng, WallTime, backoff::Backoff, hlc::NodeTag};
 
-pub(crate) use self::compare::FirstFetches;
+pub(crate) use self::{compare::FirstFetches, delivery::Delivery};
 use self::{compare::Pull, delivery::MissedWrites, incarnations::Incarnations};
 pub use self::{
     greeting::InterestBacklogFull,
@@ -234,6 +234,10 @@ struct Peer {
 }
 
 impl Peer {
+    fn shares_keys(&self) -> bool {
+        matches!(self.handshake, Handshake::Agreed(_)) && !self.shared.is_none()
+    }
+
     /// Whether the peer is ready for deltas, given that our current greeting has this number.
     fn accepts_deltas(&self, number: u32) -> bool {
         let is_agreed = matches!(self.handshake, Handshake::Agreed(_));

@@ -1,4 +1,4 @@
-//! Keeps a node unready, and other nodes from stopping, until it has copied the durable sets.
+//! Keeps a node unready until it has copied the durable sets.
 //!
 //! A node with a new disk fetches them from its neighbours. If those are replaced first, the entries that it
 //! has not fetched yet are lost. A set that was complete once does not count again, or each healed partition
@@ -6,24 +6,19 @@
 
 use std::time::Duration;
 
-use purlin_core::{Instant, NodeName};
-use purlin_host::{Alarm, BoxError, Host};
-use purlin_net::rpc::Method;
+use purlin_core::Instant;
+use purlin_host::{Alarm, Host};
 
 use super::{ReplicaCapability, ReplicaSets};
 use crate::sync::FirstFetches;
 
-pub(super) const METHOD: &str = "purlin-replica.copying";
-/// The reply names a set that the node is still copying. Earlier releases reject it.
-const COPYING: Method<(), Option<String>> = Method::new(METHOD);
 /// How long a new set waits for the greetings of the members. Some of them may not run it.
-const GREETED_WITHIN: Duration = Duration::from_secs(2);
+pub(super) const GREETED_WITHIN: Duration = Duration::from_secs(2);
 /// A copy that fetches nothing for this long no longer counts.
 const STALLED_AFTER: Duration = Duration::from_secs(30);
 /// How long a check waits for a copy. It covers the comparison of two equal replicas.
 const COPIED_WITHIN: Duration = Duration::from_millis(500);
-const REPLY_WITHIN: Duration = Duration::from_secs(3);
-const CHECK_EVERY: Duration = Duration::from_millis(20);
+pub(super) const CHECK_EVERY: Duration = Duration::from_millis(20);
 
 /// The first copy of one set since its start. Pure.
 #[derive(Debug)]
@@ -66,43 +61,12 @@ impl FirstCopy {
     }
 }
 
-pub(super) fn serve(host: &Host) -> Result<(), BoxError> {
-    let (weak, Ok(rpc)) = (host.downgrade(), host.rpc()) else { return Ok(()) };
-    Ok(rpc.serve(COPYING, move |_, ()| {
-        let host = weak.upgrade();
-        async move {
-            let Some(host) = host else { return Ok(None) };
-            Ok(ReplicaSets::incomplete_set(&host).await.map(str::to_owned))
-        }
-    })?)
-}
-
 impl ReplicaSets {
     /// Returns why this node is not ready, if it is still copying a durable set.
     #[doc(hidden)]
     pub async fn unready_reason(host: &Host) -> Option<String> {
         let set = Self::incomplete_set(host).await?;
         Some(format!("this node is still copying the replicated data `{set}`"))
-    }
-
-    /// Explains why `node` must keep running, if another member is still copying a durable set.
-    #[doc(hidden)]
-    pub async fn need(host: &Host, node: &NodeName) -> Option<String> {
-        let (rpc, me) = (host.rpc().ok()?, &host.id().name);
-        let view = rpc.cluster().view();
-        let others = view.alive().map(|it| it.name()).filter(|it| *it != node && *it != me);
-        let asked = rpc.call_each(others.cloned().collect(), COPYING, &(), REPLY_WITHIN);
-        let own = async {
-            let set = Self::incomplete_set(Some(host).filter(|_| me != node)?).await?;
-            Some((me.clone(), set.to_owned()))
-        };
-        let (replies, own) = tokio::join!(asked, own);
-        let copying = replies.into_iter().filter_map(|(name, reply)| Some((name, reply.ok()??)));
-        let (copier, set) = copying.chain(own).min()?;
-        Some(format!(
-            "{copier} is still copying the replicated data `{set}`, which {node} may have to supply: wait until \
-             {copier} is ready"
-        ))
     }
 
     pub(super) fn copying_alarm(&self, host: &Host) -> Option<Alarm> {
@@ -117,7 +81,7 @@ impl ReplicaSets {
     }
 
     /// Waits briefly for the copies, and returns the name of a set that is still incomplete.
-    async fn incomplete_set(host: &Host) -> Option<&'static str> {
+    pub(super) async fn incomplete_set(host: &Host) -> Option<&'static str> {
         let (sets, began) = (host.started::<ReplicaCapability>()?, host.clock().now());
         loop {
             let is_late = host.clock().now() >= began + COPIED_WITHIN;

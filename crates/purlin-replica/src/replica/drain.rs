@@ -10,6 +10,7 @@ use purlin_core::Instant;
 use purlin_store::AppendError;
 
 use super::{Inner, ReplicaSet, error::StateError};
+use crate::sync::Delivery;
 
 /// How a draining node handles writes that arrive after it has finished its accepted work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,6 +47,17 @@ impl ReplicaSet {
                 return behind;
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    }
+
+    /// Returns a function that checks whether a neighbour has the writes made so far.
+    pub(crate) fn watch_delivery(&self) -> impl Fn() -> Delivery + use<> {
+        let (inner, upto) = (Arc::clone(&self.inner), self.inner.sync.lock().last_written());
+        move || {
+            let (mut sync, mut out) = (inner.sync.lock(), Vec::new());
+            let delivery = sync.delivery(inner.clock.now(), upto, &mut out);
+            inner.apply_outputs(&sync, out);
+            delivery
         }
     }
 

@@ -115,8 +115,7 @@ impl Sync {
             }
             _ => false,
         };
-        let shares_keys = matches!(peer.handshake, Handshake::Agreed(_)) && !peer.shared.is_none();
-        shares_keys && !peer.has_fetched && !is_covered
+        peer.shares_keys() && !peer.has_fetched && !is_covered
     }
 
     /// Starts anti-entropy with a neighbour, or defers it until greetings are exchanged and no

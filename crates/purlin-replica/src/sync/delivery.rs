@@ -7,7 +7,7 @@
 use purlin_core::{Instant, NodeId, hlc::NodeTag};
 
 use super::{Handshake, Output, Sync};
-use crate::{context::ScopedContext, wire::Message};
+use crate::{context::ScopedContext, log::Seq, wire::Message};
 
 /// Writes that are not streamed to a neighbour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,6 +17,19 @@ pub(super) struct MissedWrites {
     upto: u64,
     /// When to send the neighbour the next anti-entropy request.
     request_at: Instant,
+}
+
+/// Whether another replica has this one's writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Delivery {
+    /// At least one neighbour has them, or there is none to deliver.
+    Done,
+    /// Neighbours keep the same keys, but none is known to have them.
+    Behind,
+    /// No neighbour has answered the greeting with the same keys. Some may still do so.
+    Greeting,
+    /// No neighbour keeps the same keys.
+    Alone,
 }
 
 impl MissedWrites {
@@ -67,6 +80,31 @@ impl Sync {
     pub(super) fn mark_delivered(&mut self, at: &NodeId) {
         if let Some(peer) = self.peers.get_mut(at) {
             peer.missed = None;
+        }
+    }
+
+    /// Returns the position of the last local write, for [`Sync::delivery`].
+    pub(crate) fn last_written(&self) -> Seq {
+        self.last_written
+    }
+
+    /// Checks the writes up to the position `upto`, and asks the neighbours that lack some to fetch them.
+    pub(crate) fn delivery(&mut self, now: Instant, upto: Seq, out: &mut Vec<Output>) -> Delivery {
+        self.neighbours_behind(now, false, out);
+        let mut sharing = self.peers.values().filter(|peer| peer.shares_keys()).peekable();
+        let has_sharing = sharing.peek().is_some();
+        let is_delivered =
+            sharing.any(|peer| peer.has_fetched && peer.missed.is_none() && peer.confirmed >= upto);
+        // A removal has no dot, so a replica that has been in use may have one to deliver.
+        let has_no_writes =
+            self.missed().is_none() && (!self.has_caught_up || self.store.context().is_empty());
+        match () {
+            () if is_delivered || has_no_writes => Delivery::Done,
+            () if has_sharing => Delivery::Behind,
+            () if self.peers.values().any(|it| it.handshake == Handshake::Pending) => {
+                Delivery::Greeting
+            }
+            () => Delivery::Alone,
         }
     }
 

@@ -92,5 +92,25 @@ fn only_the_node_that_copies_replicated_data_may_drain_meanwhile() {
     let mut world = copying_to_c();
     let codes =
         async |node: Node| Vec::from_iter(node.host().objections().await.iter().map(|it| it.code));
-    assert_eq!(["a", "c"].map(|name| world.on(name, codes).unwrap()), [vec!["copying"], vec![]]);
+    assert_eq!(
+        ["a", "c"].map(|name| world.on(name, codes).unwrap()),
+        [vec!["needs_replica"], vec![]]
+    );
+}
+
+#[test]
+fn a_node_is_needed_after_a_partition_until_another_has_its_replicated_writes() {
+    let mut world = with_spares(&[]);
+    let write = |node: &Node| node.crdt().grow("k", 1).unwrap();
+    world.isolate("c").run_for(secs(12)).unwrap().at("c", write).unwrap();
+    // The members are alive again, and their links carry no replicated data yet.
+    let stream = purlin_net::ChannelName::parse("stream").unwrap();
+    world.heal().until(purlin_sim::condition::members(["a", "b", "c"]), secs(30)).unwrap();
+    world.cut_channel("c", "a", &stream).cut_channel("c", "b", &stream);
+    world.at("c", write).unwrap();
+    let need = async |node: Node| ReplicaSets::need(node.host(), &"c".parse().unwrap()).await;
+    for asked in ["a", "c"] {
+        assert!(world.on(asked, need).unwrap().is_some(), "{asked}");
+    }
+    assert_eq!(world.heal().run_for(secs(10)).unwrap().on("a", need).unwrap(), None);
 }
