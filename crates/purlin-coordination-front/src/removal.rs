@@ -10,7 +10,7 @@ use purlin_api::{
     raft::{RaftGroupReport, RaftNodeReport},
 };
 use purlin_cluster::{View, swim::State};
-use purlin_consensus::{ManageError, Raft, placement};
+use purlin_consensus::{ManageError, Raft, node::Replica, placement};
 use purlin_coordination::{
     CoordinationCapability,
     catalogue::{Catalogue, MAIN, Mark, Wanted},
@@ -324,6 +324,14 @@ async fn remove_from_group(
         available.retain(|it| !marks.contains_key(&(it.clone(), Mark::Stop)));
         available
             .retain(|it| staying.contains(it) || !marks.contains_key(&(it.clone(), Mark::Removal)));
+        // A down node has no vote to lose, so its removal cannot make the group worse.
+        if view.get(name).is_some_and(|it| it.is_reachable()) {
+            let asked = catalogue.survey_of(Some(&staying & &available), vec![group.name.clone()]);
+            let logs = asked.await.replicas;
+            available.retain(|it| {
+                !logs.get(it).and_then(|it| it.get(&group.name)).is_some_and(cannot_vote)
+            });
+        }
     }
     let zones = placement::zones(&view, staying.union(&available));
     let votes = staying.len() < group.voters.len();
@@ -342,7 +350,7 @@ async fn remove_from_group(
         }
     }
     let mut refusal = ManageError::Refused(format!(
-        "group {} {NO_MAJORITY} without {name}: add a node, or forget its down voters first, or wait until a hold has ended",
+        "group {} {NO_MAJORITY} without {name}: add a node, or forget its down voters first, or repair their full or damaged disks, or wait until a hold has ended",
         group.name
     ));
     for voters in choices {
@@ -369,6 +377,11 @@ async fn remove_from_group(
         }
     }
     Err(refusal)
+}
+
+/// Whether a voter's log is of no use to its group, as on a full disk.
+fn cannot_vote(replica: &Replica) -> bool {
+    !replica.votes && replica.voters.iter().flatten().any(|(_, log, _)| *log == replica.log)
 }
 
 /// Whether each voter of `main` is expected to run `group`, so that a refusal suggests a fault.
@@ -422,6 +435,15 @@ mod tests {
     #[test]
     fn a_successor_from_a_zone_without_voters_is_preferred() {
         assert_eq!(choices("a1 b1", "a1 a2 b1 c1"), ["a1 b1 c1", "a1 b1 a2", "a1 b1"].map(names));
+    }
+
+    #[test]
+    fn a_listed_log_without_a_vote_cannot_vote_but_one_that_is_being_added_may() {
+        let voters = vec![vec![("a1".parse().unwrap(), 7, true)]];
+        let replica =
+            |log, votes| Replica { log, votes, voters: voters.clone(), ..Replica::default() };
+        let logs = [replica(7, false), replica(7, true), replica(8, false)];
+        assert_eq!(logs.each_ref().map(cannot_vote), [true, false, false]);
     }
 
     #[test]
