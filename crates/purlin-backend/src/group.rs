@@ -177,10 +177,19 @@ impl GroupManager {
         Ok(listing.entries.iter().map(|entry| entry.0[prefix.len()..].to_owned()).collect())
     }
 
-    /// Whether a neighbour or a member of `main` has started the service.
+    /// Whether this node has no log of `main` and cannot read the catalogue, so that it may not know of the store.
+    #[doc(hidden)]
+    #[purlin_macros::compiled_once]
+    pub async fn may_be_unknown(&self) -> bool {
+        let read = || tokio::time::timeout(3 * CALL_TIMEOUT, self.catalogue.read_now());
+        self.main.status().is_none_or(|it| it.last.is_none()) && !matches!(read().await, Ok(Ok(())))
+    }
+
+    /// Whether the catalogue has the group, or a neighbour or a member of `main` has started the service.
     #[purlin_macros::compiled_once]
     pub async fn is_used(&self) -> bool {
-        self.call_members(false, &[]).await.iter().any(|(_, (is_started, ..))| *is_started)
+        self.catalogue.has_record(&self.group())
+            || self.call_members(false, &[]).await.iter().any(|(_, (is_started, ..))| *is_started)
     }
 
     /// Whether the overlay is on and this node is no member of `group`. Each request then needs a

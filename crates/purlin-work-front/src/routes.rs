@@ -81,8 +81,9 @@ pub(crate) fn decode(body: &[u8]) -> Result<String, Problem> {
 }
 
 /// Returns the job service, unless no member has ever used it.
-pub(crate) fn service_if_used(context: &Context) -> BoxFuture<'_, Option<&Work>> {
-    context.host().service::<WorkCapability>().if_used()
+pub(crate) async fn service_if_used(context: &Context) -> Result<Option<&Work>, Problem> {
+    let work = context.host().service::<WorkCapability>().unless_unused().await;
+    work.map_err(|error| work_problem(error.into()))
 }
 
 /// Answers `query`. The future is boxed, so that it is not compiled into each handler.
@@ -91,7 +92,7 @@ pub(crate) fn query(
     query: Query,
 ) -> BoxFuture<'_, Result<QueryResult, Problem>> {
     Box::pin(async move {
-        let answer = match service_if_used(context).await {
+        let answer = match service_if_used(context).await? {
             Some(work) => work.query(query).await.map_err(work_problem)?,
             None => Engine::default().query(Now::default(), &query),
         };
@@ -117,7 +118,7 @@ pub(crate) async fn locate<'a>(
             Problem::bad_input("id", job, "a number or KIND:KEY", detail)
         })?,
     };
-    let work = service_if_used(context).await;
+    let work = service_if_used(context).await?;
     Ok((work.ok_or_else(|| not_found(format!("job {id} does not exist")))?, id))
 }
 

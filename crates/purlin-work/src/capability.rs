@@ -268,6 +268,26 @@ impl JobService {
         })
     }
 
+    /// As [`JobService::if_used`], but `None` is certain.
+    ///
+    /// # Errors
+    /// This node cannot tell whether the cluster has jobs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unless_unused(&self) -> BoxFuture<'_, Result<Option<&Work>, StoreError>> {
+        Box::pin(async {
+            #[cfg(feature = "replicated")]
+            if let (Some(group), None) = (&self.group, self.if_used().await)
+                && group.may_be_unknown().await
+            {
+                let why = "this node has no log of the group main, which does not answer";
+                return Err(StoreError::Unavailable(why.to_owned()));
+            }
+            // The check may have read a record of the store.
+            Ok(self.if_used().await)
+        })
+    }
+
     /// Returns the handle without opening the store, the kind of that store, and the tasks that
     /// start with it.
     #[doc(hidden)]

@@ -353,6 +353,20 @@ fn a_replacement_of_a_voter_without_raft_is_an_error_and_not_ready() {
 }
 
 #[test]
+fn a_node_with_a_new_disk_does_not_call_a_job_absent_while_the_others_are_down() {
+    let mut cluster = Cluster::start(3);
+    wait_for(&cluster, 1, "jobs enqueue remind --after 5h", 0, "");
+    [1, 2].into_iter().for_each(|node| cluster.signal(node, Signal::SIGKILL));
+    wipe(&cluster, 3);
+    cluster.start_node(3);
+    wait_for(&cluster, 3, "members", 0, "n3");
+    for line in ["jobs show 1", "jobs ls"] {
+        let (code, text) = run(&cluster, 3, line);
+        assert!(code == Some(1) && text.contains("jobs_unavailable"), "{line}: {text}");
+    }
+}
+
+#[test]
 fn a_voter_outside_the_first_voters_votes_again_after_its_disk_is_replaced() {
     let mut cluster = filled(4);
     wait_for(&cluster, 1, "raft members main --voters n1,n2,n4", 0, "");

@@ -124,7 +124,7 @@ async fn list(State(context): State<Context>, params: Params) -> Result<Json<Job
     // The problem does not repeat the value, because arguments may be secret.
     let wanted = params.get("args").map(entries).transpose();
     let wanted = texts(wanted.map_err(|why| invalid(format!("args: {why}")))?.unwrap_or_default());
-    let Some(work) = service_if_used(&context).await else { return Ok(Json(JobPage::default())) };
+    let Some(work) = service_if_used(&context).await? else { return Ok(Json(JobPage::default())) };
     let page = Box::pin(work.search(&filter, &borrowed(&wanted), cursor, limit)).await;
     page.map(Json).map_err(work_problem)
 }
@@ -195,7 +195,7 @@ type Changed = Result<Json<ChangedJobs>, Problem>;
 async fn act(context: &Context, body: &WriteBody, action: Action) -> Changed {
     let (mut jobs, wanted) = selection(&body.text, action).map_err(invalid)?;
     let (wanted, mut changed) = (texts(wanted), 0);
-    let Some(work) = service_if_used(context).await else {
+    let Some(work) = service_if_used(context).await? else {
         return Ok(Json(build!(ChangedJobs { changed })));
     };
     let key = body.request_key(work);
@@ -258,7 +258,7 @@ struct JobEventSource {
 impl Source for JobEventSource {
     async fn fill(&mut self, frames: &mut Frames) -> Next {
         while frames.is_empty() {
-            let Some(work) = service_if_used(&self.context).await else {
+            let Ok(Some(work)) = service_if_used(&self.context).await else {
                 tokio::time::sleep(UNUSED_CHECK_INTERVAL).await;
                 continue;
             };

@@ -110,7 +110,7 @@ fn resolution(json: &str) -> Parsed<Resolution> {
 
 async fn export(State(context): State<Context>, params: Params) -> Result<Response, Problem> {
     let kind = known_kind(&context, &params).await?;
-    let lines = match service_if_used(&context).await {
+    let lines = match service_if_used(&context).await? {
         Some(work) => work.export_workflows(kind.as_deref()).await.map_err(work_problem)?,
         None => EMPTY_EXPORT.to_owned(),
     };
@@ -119,7 +119,9 @@ async fn export(State(context): State<Context>, params: Params) -> Result<Respon
 
 async fn check(State(context): State<Context>, params: Params) -> Result<Json<Rehearsal>, Problem> {
     let kind = known_kind(&context, &params).await?;
-    let Some(work) = service_if_used(&context).await else { return Ok(Json(Rehearsal::default())) };
+    let Some(work) = service_if_used(&context).await? else {
+        return Ok(Json(Rehearsal::default()));
+    };
     Ok(Json(work.check_workflows(kind.as_deref()).await.map_err(work_problem)?))
 }
 
