@@ -28,7 +28,8 @@ Examples:
   purlin safe-to-stop n2 --wait 10m --hold 5m && ssh n2 reboot
 
 Exit code 0: each Raft group in which the node votes keeps a majority without it, and those voters are
-caught up. No other node is still copying replicated data. Exit code 1 names what needs the node.
+caught up. Another node has its writes to replicated data, and none is still copying that data. Exit code 1
+names what needs the node.
 
 Without --hold, two callers can both get 0 for different nodes. A hold makes other checks and drains count
 the node as stopped, until its time ends or the node has started again.")]
@@ -89,9 +90,9 @@ Examples:
 
 Start every node that still has its disk first. Each group without a majority continues from its newest
 copy, and then grows to its former size as nodes are available. The command waits up to a minute until the
-running nodes have their copies. Writes that only the lost nodes had are lost. Never start a lost node with its
-old disk where it cannot reach the others. A group that was created just before the loss may show only during
-the recovery.
+running nodes have their copies. Writes that only the lost nodes had are lost, also those to replicated data.
+Never start a lost node with its old disk where it cannot reach the others. A group that was created just before
+the loss may show only during the recovery.
 
 Exit code 0: no group needs a recovery now. 1: nothing was changed. 3: it is not complete; follow its advice.")]
 pub(super) struct RecoverArgs {
