@@ -142,7 +142,7 @@ impl Engine {
                 self.0.is_removed.store(false, Ordering::Relaxed);
                 let (should_wake, last) = (self.should_wake(&append), wire::last_of(&append));
                 poll_then_spawn(async move {
-                    match engine.append(append).await {
+                    match super::without_logs(engine.append(append)).await {
                         Ok(response) => {
                             reply(responder, |into| {
                                 wire::put_append_response(into, &response, last)

@@ -320,7 +320,7 @@ impl Engine {
         // A step may write two entries and fail on the second, so check whether anything changed.
         // If openraft has stopped or the step was abandoned, the outcome is unknown.
         let members = |state: &RaftState<Types>| Arc::clone(state.membership_state.effective());
-        let now = self.0.raft.with_raft_state(members).await;
+        let now = super::without_logs(self.0.raft.with_raft_state(members)).await;
         let is_unchanged = now.is_ok_and(|now| now.membership() == before);
         Err(match error {
             RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) if is_unchanged => {

@@ -260,7 +260,7 @@ impl Engine {
             entries: entries.collect(),
             leader_commit: None,
         };
-        match inner.raft.append_entries(append).await {
+        match super::without_logs(inner.raft.append_entries(append)).await {
             Ok(Ok(_)) => {}
             // Either a leader appended concurrently or the group stopped. The new epoch is already
             // stored and excludes the other logs, so the outcome is unknown.
