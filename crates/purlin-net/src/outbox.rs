@@ -212,18 +212,34 @@ impl Outbox {
             self.pending[start..start + HEADER_BYTES].copy_from_slice(&header.to_bytes());
             return;
         }
-        let message = self.pending.split_off(start + HEADER_BYTES);
-        self.pending.truncate(start);
+        self.fragment(start, service, bytes, frame_bytes_max);
+    }
+
+    /// Cuts the last message into fragments. It moves them in place, last first, because a second buffer would
+    /// cost more than the copy.
+    fn fragment(&mut self, start: usize, service: ServiceId, bytes: usize, frame_bytes_max: usize) {
+        // The payload of the first fragment begins with the total length.
         let total = u32::try_from(bytes).expect("at most payload_bytes_max, checked at bind");
-        // The first fragment reserves four bytes for the total length.
-        let (head, tail) = message.split_at(frame_bytes_max - 4);
-        let first = [&total.to_le_bytes()[..], head].concat();
-        frame::append(&mut self.pending, Kind::Fragment, service, FLAG_FIRST, &first);
-        let mut pieces = tail.chunks(frame_bytes_max).peekable();
-        while let Some(piece) = pieces.next() {
-            let flags = if pieces.peek().is_none() { FLAG_LAST } else { 0 };
-            frame::append(&mut self.pending, Kind::Fragment, service, flags, piece);
+        let (total, message) = (total.to_le_bytes(), start + HEADER_BYTES);
+        let all_bytes = total.len() + bytes;
+        let count = all_bytes.div_ceil(frame_bytes_max);
+        self.pending.resize(start + count * HEADER_BYTES + all_bytes, 0);
+        for index in (0..count).rev() {
+            let part = index * frame_bytes_max..all_bytes.min((index + 1) * frame_bytes_max);
+            let from = part.start.saturating_sub(total.len());
+            let to = message + index * HEADER_BYTES + total.len() + from;
+            self.pending.copy_within(message + from..message + part.end - total.len(), to);
+            let flags = match index {
+                0 => FLAG_FIRST,
+                _ if index + 1 == count => FLAG_LAST,
+                _ => 0,
+            };
+            let payload_bytes = u32::try_from(part.len()).expect("at most frame_bytes_max, a u32");
+            let header = Header { kind: Kind::Fragment, service, flags, payload_bytes };
+            let at = start + index * HEADER_BYTES + part.start;
+            self.pending[at..at + HEADER_BYTES].copy_from_slice(&header.to_bytes());
         }
+        self.pending[message..message + total.len()].copy_from_slice(&total);
     }
 
     /// Appends a control frame, such as a ping or returned credit. Not bounded by backlog or

@@ -131,6 +131,23 @@ impl RowFile {
         self.record(self.commit(&mut changes.into_iter(), label))
     }
 
+    /// As [`RowFile::write`], but another thread writes and flushes the last few MiB. Until a later `write` has
+    /// returned, a crash may leave any earlier checkpoint since the last `write`. It must not run during a `write`.
+    ///
+    /// # Errors
+    /// [`Fault`], also that of an earlier call.
+    #[doc(hidden)]
+    pub fn write_in_background<'a>(
+        &self,
+        changes: impl IntoIterator<Item = (&'a [u8], Option<&'a [u8]>)>,
+        label: &Label,
+    ) -> Result<Checkpoint, Fault> {
+        self.0.pages.use_queue(true);
+        let written = self.write(changes, label);
+        self.0.pages.use_queue(false);
+        written
+    }
+
     fn commit(
         &self,
         changes: &mut dyn Iterator<Item = (&[u8], Option<&[u8]>)>,

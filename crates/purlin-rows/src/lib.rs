@@ -14,6 +14,7 @@ mod fault;
 mod file;
 mod key;
 mod pages;
+mod queued_file;
 mod range;
 mod rows;
 

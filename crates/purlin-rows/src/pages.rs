@@ -20,7 +20,7 @@ use parking_lot::{Mutex, RwLock};
 use purlin_store::disk::DiskFile;
 use redb::BackendError;
 
-use crate::Fault;
+use crate::{Fault, queued_file::QueuedFile};
 
 const PAGE_BYTES: usize = 4096;
 const PAGE: u64 = PAGE_BYTES as u64;
@@ -41,7 +41,7 @@ const HEADER_BYTES: usize = 512;
 const COPY_BYTES: usize = MAGIC.len() + 8 + HEADER_BYTES;
 
 pub(crate) struct Pages {
-    file: Box<dyn DiskFile>,
+    file: QueuedFile,
     /// Held for reading during each write, so that no write runs after `close` has returned.
     gate: RwLock<()>,
     fault: OnceLock<Fault>,
@@ -142,7 +142,7 @@ impl Pages {
 
     fn new(file: Box<dyn DiskFile>, header: Header) -> Self {
         Self {
-            file,
+            file: QueuedFile::new(file),
             gate: RwLock::default(),
             fault: OnceLock::new(),
             on_fault: OnceLock::new(),
@@ -172,6 +172,12 @@ impl Pages {
     pub(crate) fn close(&self) {
         let _gate = self.gate.write();
         self.fault.get_or_init(|| Fault::Closed);
+        self.file.discard_queue();
+    }
+
+    /// See [`QueuedFile::use_queue`].
+    pub(crate) fn use_queue(&self, is_enabled: bool) {
+        self.file.use_queue(is_enabled);
     }
 
     /// Verifies the touched pages among `count` pages from `first`, which redb may have cached.
@@ -187,7 +193,7 @@ impl Pages {
     }
 
     fn len(&self) -> Result<u64, Fault> {
-        let stored = (self.file.len()? / PAGE).saturating_sub(HEADER_PAGES);
+        let stored = (self.file.when_idle()?.len()? / PAGE).saturating_sub(HEADER_PAGES);
         Ok((stored - stored.div_ceil(EXTENT + 1)) * PAGE)
     }
 
@@ -197,7 +203,10 @@ impl Pages {
         let _gate = self.gate.read();
         self.check()?;
         self.sums.lock().truncate(pages);
-        Ok(self.file.set_len((HEADER_PAGES + pages + pages.div_ceil(EXTENT)) * PAGE)?)
+        Ok(self
+            .file
+            .when_idle()?
+            .set_len((HEADER_PAGES + pages + pages.div_ceil(EXTENT)) * PAGE)?)
     }
 
     fn read(&self, offset: u64, into: &mut [u8]) -> Result<(), Fault> {
@@ -223,8 +232,8 @@ impl Pages {
             self.write_pending(&mut self.pending.lock())?;
         }
         let mut stored = vec![0; into.len() / PAGE_BYTES * SUM_BYTES];
-        self.file.read_exact_at(&mut stored, sum_offset(first)).map_err(Fault::of_read)?;
-        self.file.read_exact_at(into, page_offset(first)).map_err(Fault::of_read)?;
+        self.file.read(&mut stored, sum_offset(first))?;
+        self.file.read(into, page_offset(first))?;
         let stored = stored.as_chunks().0.iter().copied().map(u32::from_le_bytes);
         for ((page, bytes), stored) in pages.clone().zip(into.chunks(PAGE_BYTES)).zip(stored) {
             if checksum(page, bytes) != dirty.get(&page).copied().unwrap_or(stored) {
@@ -268,16 +277,16 @@ impl Pages {
         while let Some((page, bytes)) = pages.next() {
             if pending.unflushed >= UNFLUSHED_PAGES_MAX {
                 pending.unflushed = 0;
-                self.file.sync_data()?;
+                self.file.flush()?;
             }
-            run.extend_from_slice(&bytes);
+            run.push(bytes);
             pending.unflushed += 1;
             let end = page_offset(page) + PAGE;
             let continues = pages.peek().is_some_and(|(next, _)| page_offset(*next) == end);
             if !continues || pending.unflushed >= UNFLUSHED_PAGES_MAX {
                 let _gate = self.gate.read();
                 self.check()?;
-                self.file.write_all_at(&run, end - run.len() as u64)?;
+                self.file.write(run.concat(), end - run.len() as u64 * PAGE)?;
                 run.clear();
             }
         }
@@ -294,25 +303,25 @@ impl Pages {
             if std::mem::take(&mut header.is_dirty) {
                 header.sequence += 1;
                 let page = header.encode(header.sequence);
-                self.file.write_all_at(&page, header.sequence % 2 * PAGE)?;
+                self.file.write(page, header.sequence % 2 * PAGE)?;
             }
         }
         pending.unflushed = 0;
-        Ok(self.file.sync_data()?)
+        self.file.flush()
     }
 
     /// Writes the dirty checksums, with one write for each extent.
     fn write_sums(&self) -> Result<(), Fault> {
         let extents: BTreeSet<u64> =
             self.sums.lock().dirty.keys().map(|page| page / EXTENT).collect();
-        let mut stored = vec![0; PAGE_BYTES];
         for first in extents.into_iter().map(|extent| extent * EXTENT) {
-            self.file.read_exact_at(&mut stored, sum_offset(first)).map_err(Fault::of_read)?;
+            let mut stored = vec![0; PAGE_BYTES];
+            self.file.read(&mut stored, sum_offset(first))?;
             let mut sums = self.sums.lock();
             for (page, sum) in sums.dirty.range(first..first + EXTENT) {
                 stored.as_chunks_mut().0[index(page - first)] = sum.to_le_bytes();
             }
-            self.file.write_all_at(&stored, sum_offset(first))?;
+            self.file.write(stored, sum_offset(first))?;
             sums.dirty.extract_if(first..first + EXTENT, |_, _| true).for_each(drop);
         }
         Ok(())

@@ -268,6 +268,47 @@ fn a_file_that_is_reopened_after_a_failed_flush_survives_a_power_failure() {
     assert!(failed > 0);
 }
 
+/// Adds the row `number`, and writes that number as the label.
+fn append_in_background(file: &RowFile, number: u8) -> Result<Checkpoint, Fault> {
+    let label = Label::new(vec![number], Vec::new());
+    file.write_in_background([(&[number][..], Some(&[number; 9_000][..]))], &label)
+}
+
+fn appended_through(last: u8) -> Model {
+    (1..=last).map(|number| (vec![number], vec![number; 9_000])).collect()
+}
+
+#[test]
+fn a_fault_during_writes_in_the_background_leaves_a_whole_checkpoint() {
+    let styles = [Some(CrashStyle::Torn), Some(CrashStyle::Killed), None];
+    for (operations, style) in (20..80).zip(styles.into_iter().cycle()) {
+        let disk = FaultyDisk::new(operations as u64);
+        drop(create(&disk));
+        let left = std::sync::Arc::new(operations.into());
+        let failing = power::Failing { disk: disk.clone(), left, style };
+        let empty = RowFile::open(&failing, Path::new(PATH), CACHE_BYTES).unwrap().unwrap();
+        let fault = (1..=200).find_map(|number| append_in_background(empty.file(), number).err());
+        assert!(matches!(fault, Some(Fault::Io(_))), "{operations}: {fault:?}");
+        drop(empty);
+        let found = open(&disk).unwrap();
+        let last = found.label().meta.first().copied().unwrap_or(0);
+        assert!(contents(&found.into()).unwrap() == appended_through(last), "{operations}");
+    }
+}
+
+#[test]
+fn a_write_makes_the_earlier_writes_in_the_background_durable() {
+    let disk = FaultyDisk::new(1);
+    let file = create(&disk).file().clone();
+    for number in 1..=30 {
+        let written = append_in_background(&file, number).unwrap();
+        assert!(contents(&written.into()).unwrap() == appended_through(number));
+    }
+    file.write([], &Label::default()).unwrap();
+    disk.crash(CrashStyle::Lost);
+    assert!(contents(&open(&disk).unwrap().into()).unwrap() == appended_through(30));
+}
+
 const SEEDS: u64 = 3;
 
 fn filled(disk: &FaultyDisk) -> (Checkpoint, Model) {

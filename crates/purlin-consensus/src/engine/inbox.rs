@@ -13,7 +13,7 @@ use openraft::{
     raft::{SnapshotResponse, VoteRequest, VoteResponse},
 };
 use purlin_net::{
-    PayloadBuf, Peer,
+    PayloadBuf,
     rpc::{RawRequest, Rejection, Responder},
 };
 use tokio::time::Instant;
@@ -85,8 +85,7 @@ impl Engine {
     /// Answers one message of another member. Runs on the reader task of its connection.
     pub(crate) fn receive(&self, kind: wire::Kind, body: &[u8], mut request: RawRequest<'_, '_>) {
         let Some(responder) = request.responder.take() else { return };
-        if let Err((decode_error, responder)) =
-            self.handle_message(kind, request.peer, body, responder)
+        if let Err((decode_error, responder)) = self.handle_message(kind, &request, body, responder)
         {
             responder.reject(&Rejection::new(decode_error.to_string()));
         }
@@ -95,7 +94,7 @@ impl Engine {
     fn handle_message(
         &self,
         kind: wire::Kind,
-        peer: &Peer,
+        request: &RawRequest<'_, '_>,
         body: &[u8],
         responder: Responder,
     ) -> Result<(), (DecodeError, Responder)> {
@@ -109,7 +108,7 @@ impl Engine {
             responder.reject(&Rejection::here("the addressed log is no longer on this node"));
             return Ok(());
         }
-        if !self.check_epoch(epoch, Some(peer)) {
+        if !self.check_epoch(epoch, Some(request.peer)) {
             responder
                 .reject(&Rejection::here("a recovery has excluded the sender's or receiver's log"));
             return Ok(());
@@ -198,7 +197,7 @@ impl Engine {
             }
             wire::Kind::Rows => {
                 let (chunk, rows) = take!(wire::take_rows(body));
-                let rows = rows.to_vec();
+                let rows = request.body_end(rows.len());
                 // The first poll queues for a lock, which keeps the chunks in their order.
                 poll_then_spawn(async move { engine.receive_rows(chunk, rows, responder).await });
             }

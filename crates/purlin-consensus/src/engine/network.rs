@@ -73,7 +73,7 @@ const DOWN_PAUSE_MAX: Duration = Duration::from_secs(30);
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// Chunks of rows grow from [`CHUNK_BYTES`] to this size, while their replies take less than this time.
-const ROWS_BYTES_MAX: usize = 8 << 20;
+const ROWS_BYTES_MAX: usize = 4 << 20;
 const ROWS_ROUND_TRIP: Duration = Duration::from_millis(200);
 
 /// Timeout for sending one snapshot chunk.

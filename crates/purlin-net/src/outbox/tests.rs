@@ -179,12 +179,12 @@ fn only_the_first_close_takes_effect() {
 proptest! {
     #[test]
     fn the_written_messages_equal_the_accepted_messages(
-        sizes in prop::collection::vec(0_usize..5_000, 1..40)
+        sizes in prop::collection::vec(prop_oneof![0_usize..5_000, 1_990_usize..2_005], 1..40)
     ) {
         let mut outbox = attached();
         let mut expected = Vec::new();
         for (at, size) in sizes.iter().enumerate() {
-            let message = vec![u8::try_from(at).unwrap(); *size];
+            let message = Vec::from_iter((0..251).cycle().skip(at).take(*size));
             if outbox.append(SERVICE, Urgency::Batch, |payload| payload.put(&message)).is_ok() {
                 expected.push(message);
             }

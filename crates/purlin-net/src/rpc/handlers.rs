@@ -66,6 +66,17 @@ impl RawRequest<'_, '_> {
     pub fn take_credit(&mut self) -> Credit {
         self.frame.take_credit()
     }
+
+    /// Returns the last `len` bytes of the body. A large message is not copied.
+    ///
+    /// # Panics
+    /// If the message is shorter.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn body_end(&self, len: usize) -> bytes::Bytes {
+        let message = self.frame.to_bytes();
+        message.slice(message.len() - len..)
+    }
 }
 
 /// Handles undecoded requests and may reply later from any task. It is called on the reader task,

@@ -4,6 +4,9 @@
 //! receiver commits each chunk to a second file and replies with its last key, so a transfer
 //! resumes after a lost connection or a restart. Installing the snapshot renames that file.
 //!
+//! The disk writes one chunk while the next is inserted. A crash can therefore lose chunks that had their
+//! reply. The next reply then names an earlier key, and the leader continues from there.
+//!
 //! The state in the second file's label is empty until all rows have arrived.
 
 use std::{io, ops::Bound, sync::Arc, time::Duration};
@@ -11,6 +14,7 @@ use std::{io, ops::Bound, sync::Arc, time::Duration};
 use bytes::Bytes;
 use purlin_net::rpc::{Rejection, Responder};
 use purlin_rows::{Checkpoint, Fault, Label, RowFile, Rows};
+use purlin_store::disk::Pace;
 use tokio::time::Instant;
 
 use super::{RowStore, Unsaved, last_of};
@@ -89,7 +93,7 @@ impl RowStore {
     }
 
     /// Stores a chunk if it continues the rows received so far. Returns what to send next.
-    async fn import_chunk(&self, chunk: RowsChunk, bytes: Vec<u8>) -> io::Result<RowsReply> {
+    async fn import_chunk(&self, chunk: RowsChunk, bytes: Bytes) -> io::Result<RowsReply> {
         let mut incoming = self.incoming.lock().await;
         self.check().map_err(io::Error::other)?;
         if !self.has_space_for(bytes.len()) {
@@ -106,7 +110,7 @@ impl RowStore {
                     empty.file().write([], &Label::new(chunk.meta.clone(), Vec::new()))
                 }),
             };
-            let imported = known.and_then(|known| append_chunk(known, &chunk, &bytes));
+            let imported = known.and_then(|known| append_chunk(known, &chunk, &bytes, disk.pace()));
             if let Err(Fault::Damaged(_)) = imported {
                 remove_if_present(disk, &path)?;
             }
@@ -182,13 +186,19 @@ fn append_chunk(
     mut known: Checkpoint,
     chunk: &RowsChunk,
     bytes: &[u8],
+    pace: Pace,
 ) -> Result<(Checkpoint, RowsReply), Fault> {
     let continues = known.label().state.is_empty() && last_key(&known)? == chunk.after;
     let rows = chunk.rows(bytes).filter(|rows| continues && (chunk.is_last || !rows.is_empty()));
     if let Some(rows) = rows {
         let state = if chunk.is_last { COMPLETE.to_vec() } else { Vec::new() };
         let changes = rows.into_iter().map(|(key, value)| (key, Some(value)));
-        known = known.file().write(changes, &Label::new(chunk.meta.clone(), state))?;
+        let label = Label::new(chunk.meta.clone(), state);
+        // A simulated disk must not be used by another thread.
+        known = match pace == Pace::Blocks && !chunk.is_last {
+            true => known.file().write_in_background(changes, &label)?,
+            false => known.file().write(changes, &label)?,
+        };
     }
     let reply = match known.label().state.is_empty() {
         true => RowsReply::After(last_key(&known)?),
@@ -208,7 +218,7 @@ impl Engine {
     pub(in crate::engine) async fn receive_rows(
         &self,
         chunk: RowsChunk,
-        bytes: Vec<u8>,
+        bytes: Bytes,
         responder: Responder,
     ) {
         match self.import(chunk, bytes).await {
@@ -221,7 +231,7 @@ impl Engine {
         }
     }
 
-    async fn import(&self, chunk: RowsChunk, bytes: Vec<u8>) -> Result<RowsReply, String> {
+    async fn import(&self, chunk: RowsChunk, bytes: Bytes) -> Result<RowsReply, String> {
         let store = self.rows().ok_or("the group has no file of rows on this node")?;
         let vote = self.vote();
         if vote.leader_id.term > chunk.vote().leader_id.term {
