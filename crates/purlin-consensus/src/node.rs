@@ -606,11 +606,10 @@ impl Raft {
         let groups = std::mem::take(&mut *self.0.groups.write());
         let group_states: Vec<_> =
             groups.into_values().map(|running| running.group_state).collect();
-        for group_state in group_states {
-            if let Some(engine) = group_state.engine() {
-                engine.stop().await;
-            }
-            group_state.shut_down.send_replace(true);
+        // This comes first, or a command that a stopping engine refuses would be forwarded.
+        group_states.iter().for_each(|it| _ = it.shut_down.send_replace(true));
+        for engine in group_states.iter().filter_map(|it| it.engine()) {
+            engine.stop().await;
         }
         self.0.log.lock().take();
     }

@@ -152,7 +152,9 @@ impl GroupState {
         let mut is_unknown = false;
         let disk_full_deadline = Instant::now() + DISK_FULL_RETRY_WINDOW;
         for attempt in 0.. {
-            if proposed.is_none() && self.has_ended() {
+            // A second founding is shut down while its node runs on. In the cluster's own group, the number of
+            // its session may belong to another node, whose replies it would then receive.
+            if proposed.is_none() && (self.has_ended() || *self.shut_down.borrow()) {
                 let stopped = self.stopped(&self.me);
                 return Err(if is_unknown { CommandError::Unknown } else { stopped });
             }

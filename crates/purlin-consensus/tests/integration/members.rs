@@ -118,6 +118,21 @@ async fn an_interrupted_membership_change_has_an_unknown_outcome() {
     assert_eq!(changed.unwrap_err().outcome(), Outcome::Unknown);
 }
 
+/// A second founding stops while its node runs on. Its sessions have the numbers of other sessions in the cluster.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stopped_service_forwards_no_command() {
+    // The fourth node is not a member of the group.
+    let world = TestCluster::timed(4, 3, relaxed_timing()).await;
+    let leader = world.leader().await;
+    for node in [(leader + 1) % 3, 3] {
+        let sum = world.add(node, 1).await;
+        world.nodes[node].raft.stop().await;
+        let sent = world.groups[node].command(&Add { to: "sum".into(), by: 1 }, TIMEOUT).await;
+        assert!(matches!(sent, Err(CommandError::Stopped { .. })), "{sent:?}");
+        assert_eq!(world.sum(leader).await, sum);
+    }
+}
+
 /// An operator recovers a group that lost its majority. A lost group must never restart empty.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_that_lost_its_majority_restarts_only_through_a_recovery() {
