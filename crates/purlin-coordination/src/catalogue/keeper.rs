@@ -95,6 +95,8 @@ impl Catalogue {
             true => self.kv().get_stale(VERSION_KEY)?,
             false => self.kv().get(VERSION_KEY).await?,
         };
+        // `main` has answered, so it is not lost, even if this node gets no log of it.
+        self.0.has_refused_main.fetch_and(may_be_stale, Ordering::Relaxed);
         let _turn = self.0.refreshing.lock().await;
         let (version, old) = (version.entry.map_or(0, |it| it.modified), self.copy());
         if old.exists && old.modified(VERSION_KEY) == version {

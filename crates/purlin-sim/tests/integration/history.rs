@@ -301,3 +301,26 @@ fn a_second_founding_stops_even_if_the_first_ran_for_only_a_second() -> Result<(
     assert!(reason.is_some_and(|it| it.contains("second founding")));
     Ok(())
 }
+
+#[test]
+fn a_wiped_first_voter_without_a_vote_is_ready_once_it_reaches_main() -> Result<(), Failure> {
+    thread_local! {
+        static FOUNDED: std::cell::Cell<&'static str> = const { std::cell::Cell::new("false") };
+    }
+    let mut world = World::new(1);
+    for name in NAMES {
+        world
+            .start_with(name, |node| node.raft_voters(["n1"]).set("raft.founded", FOUNDED.get()))?;
+    }
+    let set = async |node: Node| {
+        let voters = ["n2", "n3"].map(|name| name.parse().unwrap()).into();
+        node.raft().unwrap().set_members("main", &voters, &[].into(), secs(20)).await
+    };
+    world.run_for(secs(8))?.on("n1", set)?.unwrap();
+    FOUNDED.set("true");
+    world.isolate("n1").lose_disk("n1").restart("n1")?.run_for(secs(15))?;
+    let reason = async |node: Node| catalogue(&node).unready_reason().await;
+    assert!(world.on("n1", reason)?.is_some_and(|it| it.contains("group main existed")));
+    assert_eq!(world.heal().run_for(secs(20))?.on("n1", reason)?, None);
+    Ok(())
+}
