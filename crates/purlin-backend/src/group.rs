@@ -8,10 +8,10 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, future::BoxFuture};
 use purlin_cluster::MembersRpc;
-use purlin_consensus::{Group, Machine, OnDisk, Raft};
+use purlin_consensus::{Group, Machine, OnDisk, Raft, node::Replica};
 use purlin_coordination::{
     CoordinationCapability,
-    catalogue::Catalogue,
+    catalogue::{Catalogue, MAIN},
     client::{Kv, KvError},
     machine::Coordination,
 };
@@ -256,7 +256,7 @@ impl GroupManager {
                 sleep(ALL_VOTERS_WITHIN / 20).await;
             } else if ready.len() <= missing.len() {
                 return Err(format!(
-                    "too many voters are down, run an older release or have another {}: {}",
+                    "too many voters are down, cannot write to their disk, run an older release or have another {}: {}",
                     self.spec.key(),
                     if ready.is_empty() { "all".to_owned() } else { missing.join(", ") }
                 ));
@@ -269,13 +269,22 @@ impl GroupManager {
         }
     }
 
-    /// Returns the voters of `main` that have started the service, and those that have not.
+    /// Returns the voters of `main` that have started the service and can write a log, and the others.
     async fn start_voters(&self) -> (Vec<String>, Vec<String>) {
         let mut states = self.call_members(true, &[]).await;
         states.push((self.rpc.cluster().node().clone(), self.state(true)));
         let newest = states.iter().map(|(_, state)| state).max_by_key(|(_, index, _)| *index);
-        let voters = newest.into_iter().flat_map(|(.., voters)| voters).map(ToString::to_string);
-        voters.partition(|voter| states.iter().any(|(id, _)| id.name.as_str() == voter))
+        let voters = newest.map(|(.., voters)| voters.clone()).unwrap_or_default();
+        let mut ready = &voters & &states.into_iter().map(|(id, _)| id.name).collect();
+        // A group forms only when all its founders have a log, so one full or hanging disk would block it.
+        // The start of the service may have frozen a node with such a disk since its reply.
+        let survey = self.catalogue.survey_of(Some(ready.clone()), vec![MAIN.to_owned()]).await;
+        let log = |voter: &NodeName| survey.replicas.get(voter)?.get(MAIN);
+        ready.retain(|voter| {
+            survey.has_reply(voter) && !log(voter).is_some_and(Replica::cannot_vote)
+        });
+        let texts = |names: &Founders| names.iter().map(ToString::to_string).collect();
+        (texts(&ready), texts(&(&voters - &ready)))
     }
 
     #[purlin_macros::compiled_once]

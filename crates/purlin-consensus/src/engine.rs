@@ -270,6 +270,8 @@ struct Inner {
     snapshots: Snapshots,
     /// When and why a received snapshot last could not be written to disk.
     snapshot_write_failure: Mutex<Option<(Instant, String)>>,
+    /// The commit index while later entries wait, and when it was first observed.
+    commit_wait: Mutex<Option<(Option<u64>, Instant)>>,
     snapshot_bytes_sent: Arc<AtomicU64>,
     /// Set when a leader reports that this node is not a member. Cleared by the next append.
     is_removed: AtomicBool,
@@ -424,6 +426,7 @@ impl Engine {
             installing: tokio::sync::Mutex::default(),
             snapshots,
             snapshot_write_failure: Mutex::new(None),
+            commit_wait: Mutex::new(None),
             snapshot_bytes_sent,
             is_removed: AtomicBool::new(false),
             is_foreign: AtomicBool::new(false),

@@ -156,6 +156,8 @@ pub(crate) struct GroupState {
     majority_check: tokio::sync::Mutex<Option<(Instant, bool)>>,
     /// Whether the last leader that replied has a member with this node's name.
     pub(crate) is_listed: AtomicBool,
+    /// Whether the last leader that confirmed a read could not commit.
+    pub(crate) leader_cannot_commit: AtomicBool,
     /// Whether this node's configuration lets it only use the group.
     pub(crate) declines_vote: AtomicBool,
     recoveries: Recoveries,
@@ -194,6 +196,7 @@ impl GroupState {
             membership_checked_at: Mutex::new(None),
             majority_check: tokio::sync::Mutex::new(None),
             is_listed: false.into(),
+            leader_cannot_commit: false.into(),
             declines_vote: false.into(),
             recoveries,
             unaffected: Mutex::new(None),

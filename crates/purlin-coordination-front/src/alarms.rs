@@ -17,7 +17,6 @@ use purlin_core::NodeName;
 use purlin_handler::ClusterHost;
 use purlin_host::{GroupMembers, node::config_of};
 use purlin_net::policy::{Action, BuiltIn};
-use tokio::time::Instant;
 
 /// How long a group has to confirm its leader. This covers two elections at the default timing.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -164,7 +163,7 @@ async fn alarms_of(
     others.retain(|(group, _)| may_ask && !group.voters.is_empty());
     others.sort_by_key(|(group, names)| (!coordinates(names), group.leader.is_some()));
     others.truncate(GROUPS_ASKED_MAX);
-    let checks = others.iter().map(|(_, names)| confirm_writable(raft, names[0]));
+    let checks = others.iter().map(|(_, names)| raft.confirm_writable(names[0], CONFIRM_TIMEOUT));
     let results = join_all(checks).await;
     let failed = others.iter().zip(results);
     let failed = failed.filter(|(_, result)| matches!(result, Err(ManageError::NoQuorum(_))));
@@ -172,8 +171,8 @@ async fn alarms_of(
     let unconfirmed: Vec<&str> = failed.iter().flat_map(|(_, names)| names).copied().collect();
     if let Some((group, names)) = failed.first() {
         let text = format!(
-            "no majority acknowledges a leader{}, so {}: a voter that never started, lost its disk \
-             or cannot reach the others does not count; if only this node reports that, it cannot \
+            "no majority acknowledges a leader{}, so {}: a voter that never started, lost its disk, \
+             cannot write to it or cannot reach the others does not count; if only this node reports that, it cannot \
              reach the leader; if most voters have lost their disks, see `purlin recover`",
             Box::pin(missing_voters(node, names[0], group.voters)).await,
             refused_writes(&unconfirmed, coordinates(&unconfirmed))
@@ -183,21 +182,6 @@ async fn alarms_of(
     let reported = lost.into_values().flatten().chain(unconfirmed).collect();
     alarms.extend(leaderless(node, &raft.statuses(), &reported));
     alarms
-}
-
-/// Confirms the majority of `group`. A voter that has stopped, as on a full disk, still confirms its leader for
-/// reads, and only that leader knows that it takes no entries.
-async fn confirm_writable(raft: &Raft, group: &str) -> Result<(), ManageError> {
-    let deadline = Instant::now() + CONFIRM_TIMEOUT;
-    raft.confirm_majority(group, CONFIRM_TIMEOUT).await?;
-    // A new leader has this role until its followers have replied.
-    while raft.status_of(group).is_some_and(|it| it.role == Role::LeaderWithoutQuorum) {
-        if Instant::now() >= deadline {
-            return Err(ManageError::NoQuorum(group.to_owned()));
-        }
-        tokio::time::sleep(CONFIRM_TIMEOUT / 30).await;
-    }
-    Ok(())
 }
 
 /// Names the `voters` of `group` that do not reply, or have lost a log that others still have.

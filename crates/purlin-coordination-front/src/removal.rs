@@ -329,7 +329,7 @@ async fn remove_from_group(
             let asked = catalogue.survey_of(Some(&staying & &available), vec![group.name.clone()]);
             let logs = asked.await.replicas;
             available.retain(|it| {
-                !logs.get(it).and_then(|it| it.get(&group.name)).is_some_and(cannot_vote)
+                !logs.get(it).and_then(|it| it.get(&group.name)).is_some_and(Replica::cannot_vote)
             });
         }
     }
@@ -377,11 +377,6 @@ async fn remove_from_group(
         }
     }
     Err(refusal)
-}
-
-/// Whether a voter's log is of no use to its group, as on a full disk.
-fn cannot_vote(replica: &Replica) -> bool {
-    !replica.votes && replica.voters.iter().flatten().any(|(_, log, _)| *log == replica.log)
 }
 
 /// Whether each voter of `main` is expected to run `group`, so that a refusal suggests a fault.
@@ -443,7 +438,7 @@ mod tests {
         let replica =
             |log, votes| Replica { log, votes, voters: voters.clone(), ..Replica::default() };
         let logs = [replica(7, false), replica(7, true), replica(8, false)];
-        assert_eq!(logs.each_ref().map(cannot_vote), [true, false, false]);
+        assert_eq!(logs.each_ref().map(Replica::cannot_vote), [true, false, false]);
     }
 
     #[test]

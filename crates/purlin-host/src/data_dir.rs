@@ -10,6 +10,7 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use parking_lot::Mutex;
@@ -18,6 +19,7 @@ use purlin_store::{
     Disk, DiskLock, LockError,
     disk::{self, Gate, Pace},
 };
+use tokio::time::Instant;
 
 use crate::Alarm;
 
@@ -25,6 +27,8 @@ const LOCK: &str = "lock";
 const INCARNATION: &str = "incarnation";
 const HIGH_WATER: &str = "high_water";
 const WRITERS: &str = "writers";
+/// A disk hangs if a small write takes this long. By then the node's clock refuses timestamps too.
+const HANGS_AFTER: Duration = Duration::from_secs(5);
 
 /// Why a data directory cannot be used. Nothing in it was changed.
 #[derive(Debug, thiserror::Error)]
@@ -98,6 +102,8 @@ pub struct DataDir {
     /// The directory lock; `None` after the directory is closed.
     lock: Mutex<Option<Box<dyn DiskLock>>>,
     was_used: bool,
+    /// When the running write of [`DataDir::probe`] began.
+    probe_began: Mutex<Option<Instant>>,
 }
 
 impl DataDir {
@@ -119,7 +125,14 @@ impl DataDir {
         match disk.lock(&lock_path) {
             Ok(lock) => {
                 let was_used = !matches!(disk::read(&*disk, &path.join(INCARNATION)), Ok(None));
-                Ok(Self { disk, gate, path: dir, lock: Mutex::new(Some(lock)), was_used })
+                Ok(Self {
+                    disk,
+                    gate,
+                    path: dir,
+                    lock: Mutex::new(Some(lock)),
+                    was_used,
+                    probe_began: Mutex::default(),
+                })
             }
             Err(LockError::Held { holder }) => Err(DataDirError::InUse { dir, holder }),
             Err(LockError::Io(source)) => Err(refused("lock", lock_path)(source)),
@@ -253,6 +266,29 @@ impl DataDir {
                 Some(work(&self))
             }
         }
+    }
+
+    /// As [`DataDir::without_blocking`], for the one periodic write whose duration shows a hanging disk.
+    pub(crate) async fn probe<T: Send + 'static>(
+        self: &Arc<Self>,
+        write: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> Option<T> {
+        *self.probe_began.lock() = Some(Instant::now());
+        let result = Arc::clone(self).without_blocking(write).await;
+        self.probe_began.lock().take();
+        result
+    }
+
+    /// Returns an error while the disk hangs. Such a disk fails no write, and its node still replies to others.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn hang_alarm(&self) -> Option<Alarm> {
+        self.probe_began.lock().filter(|began| began.elapsed() >= HANGS_AFTER)?;
+        let path = self.path.display();
+        Some(Alarm::error(
+            "disk",
+            format!("the disk of {path} hangs: a write has taken over {HANGS_AFTER:?}"),
+        ))
     }
 
     /// Replaces the file `name`, unless the directory is closed. Returns `false` if the write

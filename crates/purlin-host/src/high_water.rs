@@ -77,7 +77,7 @@ async fn keep_raising(hlc: Weak<Hlc>, data: Weak<DataDir>, clock: Arc<dyn Clock>
         due = clock.now() + RAISE_INTERVAL;
         let wall = clock.wall();
         // A flush can be slow on a busy disk and must not block a runtime thread.
-        let raised = Arc::clone(&data).without_blocking(move |data| raise(&hlc, data, wall)).await;
+        let raised = data.probe(move |data| raise(&hlc, data, wall)).await;
         if let Some(Err(error)) = raised
             && !data.is_closed()
         {

@@ -151,7 +151,8 @@ impl Host {
             timeout(ALARMS_WITHIN, async { self.data_dir().ok()?.deletion_alarm().await });
         let (alarms, deleted) =
             futures_util::future::join(join_all(each.collect::<Vec<_>>()), deleted).await;
-        alarms.into_iter().flatten().chain(deleted.ok().flatten()).collect()
+        let hang = self.data_dir().ok().and_then(|data| data.hang_alarm());
+        alarms.into_iter().flatten().chain(deleted.ok().flatten()).chain(hang).collect()
     }
 
     /// Returns the objections of this node's services to a drain. Call it before a drain that your

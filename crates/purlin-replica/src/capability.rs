@@ -103,7 +103,7 @@ impl ReplicaSets {
         set.leave_with(cluster, late);
         sets.started.lock().push((set.clone(), late));
         if set.is_durable() {
-            sets.copying.lock().push((name, set.clone(), FirstCopy::new(host.clock().now())));
+            sets.copying.lock().push((name, set.clone(), FirstCopy::new(host)));
         }
         if host.stage() >= Stage::Stopping || cluster.is_draining() {
             // The running drain or shutdown may not wait for this set, so its writes could be lost.
@@ -170,7 +170,8 @@ impl Service for ReplicaSets {
     }
 
     async fn alarms(&self, host: &Host) -> Vec<Alarm> {
-        Vec::from_iter(self.copying_alarm(host))
+        let unsaved = Self::failed_set(host).map(|text| Alarm::error("disk", text));
+        unsaved.into_iter().chain(self.copying_alarm(host)).collect()
     }
 
     async fn facts(&self, _: &Host, facts: &mut Facts) {

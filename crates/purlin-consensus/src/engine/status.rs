@@ -12,6 +12,9 @@ use tokio::time::Instant;
 
 use super::{Engine, Role};
 
+/// How long entries wait without a commit before their group counts as stalled. Writes time out by then.
+const STALLED_AFTER: Duration = Duration::from_secs(10);
+
 /// The status of one group, as this node sees it.
 #[derive(Debug, Clone)]
 pub(crate) struct EngineStatus {
@@ -75,6 +78,38 @@ impl Engine {
             index: stored.log_id().filter(|_| is_committed).map(|id| id.index),
             voters: sets.map(|set| set.iter().filter_map(voter).collect()).collect(),
         }
+    }
+
+    /// Whether this member leads, and no majority has acknowledged its appends within a lease.
+    fn lacks_quorum(&self) -> bool {
+        let gate = &self.0.gate;
+        gate.leader_status().is_some_and(|it| !gate.has_quorum(it))
+            && !self.is_quiet()
+            && gate.wake_grace_left().is_none()
+    }
+
+    /// Whether entries have waited long without any commit. A voter whose disk hangs still answers heartbeats,
+    /// so its leader keeps a quorum.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.observe_commits().is_some_and(|since| since.elapsed() >= STALLED_AFTER)
+    }
+
+    /// Returns since when entries have waited at the present commit index. The catalogue reads each status
+    /// once a second, which calls this, so appends need no clock.
+    fn observe_commits(&self) -> Option<Instant> {
+        let (committed, last) = {
+            let metrics = self.0.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            (metrics.local_committed.map(|id| id.index), metrics.last_log_index)
+        };
+        let mut wait = self.0.commit_wait.lock();
+        wait.take_if(|(known, _)| *known != committed || last <= committed);
+        (last > committed).then(|| wait.get_or_insert_with(|| (committed, Instant::now())).1)
+    }
+
+    /// Whether this leader cannot commit, although it may be confirmed for reads.
+    pub(crate) fn cannot_commit(&self) -> bool {
+        self.lacks_quorum() || self.is_stalled()
     }
 
     /// Whether this member applies no more entries, as after a failed write.
@@ -141,16 +176,12 @@ impl Engine {
             status.witnessed.insert(member_node.0.clone(), self.0.watermarks.of(*log));
         }
         drop(metrics);
+        self.observe_commits();
         status.stopped = status.stopped.or_else(|| self.recent_snapshot_failure());
         if let Some(fault) = self.rows_fault().filter(|fault| *fault != Fault::Closed) {
             (status.role, status.stopped) = (Role::Stopped, Some(fault.to_string()));
         }
-        if let Some(leading) = self.0.gate.leader_status()
-            && status.role == Role::Leader
-            && !self.0.gate.has_quorum(leading)
-            && !self.is_quiet()
-            && self.0.gate.wake_grace_left().is_none()
-        {
+        if status.role == Role::Leader && self.lacks_quorum() {
             status.role = Role::LeaderWithoutQuorum;
         }
         if self.is_excluded() {

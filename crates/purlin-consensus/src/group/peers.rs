@@ -91,19 +91,22 @@ impl GroupState {
         }
     }
 
-    /// Decodes a read index reply. The leader also reports whether this node is a member, and
-    /// its members' log numbers. This records a removal or another founding. Older releases omit
-    /// these fields.
+    /// Decodes a read index reply. The leader also reports whether this node is a member, its members' log
+    /// numbers, and whether it cannot commit. This records a removal or another founding. Older
+    /// releases omit these fields.
     pub(super) fn decode_index_reply(&self, answer: &[u8]) -> Option<ReadIndexReply> {
         let (indexed, rest) = postcard::take_from_bytes(answer).ok()?;
         if matches!(indexed, ReadIndexReply::At(_))
             && let Ok((is_member, rest)) = postcard::take_from_bytes::<bool>(rest)
         {
             self.is_listed.store(is_member, Ordering::Relaxed);
+            let (logs, rest) = postcard::take_from_bytes::<Vec<u64>>(rest).ok().unzip();
+            let cannot_commit = rest.is_some_and(|it| postcard::from_bytes(it) == Ok(true));
+            self.leader_cannot_commit.store(cannot_commit, Ordering::Relaxed);
             let Some(engine) = self.engine() else { return Some(indexed) };
             if !is_member {
                 engine.mark_removed();
-            } else if let Ok(logs) = postcard::from_bytes::<Vec<u64>>(rest) {
+            } else if let Some(logs) = logs {
                 engine.check_founding(&logs);
             }
         }

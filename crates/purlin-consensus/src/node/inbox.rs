@@ -160,7 +160,7 @@ impl RawHandler for Inbox {
                 let name = request.peer.name().clone();
                 engine.serve(request, async move |engine| {
                     let index = ReadIndexReply::from(engine.read_index_for_other().await);
-                    (index, engine.has_member(&name), engine.logs())
+                    (index, engine.has_member(&name), engine.logs(), engine.cannot_commit())
                 });
             }
         }

@@ -28,6 +28,7 @@ use crate::{
 pub const LAG_MAX: u64 = 1_000;
 /// The most groups that one call works on at a time.
 const GROUPS_AT_ONCE: usize = 256;
+const CONFIRM_PAUSE: Duration = Duration::from_millis(50);
 
 /// Takes part in the founding and the recovery of each group.
 pub trait Registrar: Send + Sync + 'static {
@@ -85,6 +86,14 @@ pub struct Replica {
     pub is_damaged: bool,
     /// The first voters, if the log is blank and its node is one of them.
     pub founders: BTreeSet<NodeName>,
+}
+
+impl Replica {
+    /// Whether this is a voter's log that is of no use to its group, as on a full disk.
+    #[must_use]
+    pub fn cannot_vote(&self) -> bool {
+        !self.votes && self.voters.iter().flatten().any(|(_, log, _)| *log == self.log)
+    }
 }
 
 /// What one node does in the recovery of a group. Nodes send it to each other.
@@ -219,6 +228,31 @@ impl Raft {
     #[must_use]
     pub fn lacks_space(&self, name: &str) -> bool {
         self.engine(name).is_ok_and(|engine| !engine.has_disk_space())
+    }
+
+    /// Whether entries of the group `name` have waited on this node for 10 s without any commit.
+    #[must_use]
+    pub fn is_stalled(&self, name: &str) -> bool {
+        self.engine(name).is_ok_and(|engine| engine.is_stalled())
+    }
+
+    /// As [`Raft::confirm_majority`], but that majority must also accept entries. A voter whose disk is
+    /// full or hangs still confirms its leader for reads.
+    #[purlin_macros::compiled_once]
+    pub async fn confirm_writable(&self, name: &str, within: Duration) -> Result<(), ManageError> {
+        let (group, deadline) = (self.group_state(name)?, Instant::now() + within);
+        // A new leader lacks its quorum until its followers have replied.
+        while let Some(left) = deadline.checked_duration_since(Instant::now()) {
+            self.confirm_majority(name, left).await?;
+            match group.status().map(|it| it.role) {
+                Some(Role::Leader) if !self.is_stalled(name) => return Ok(()),
+                Some(Role::Leader | Role::LeaderWithoutQuorum) => {}
+                _ if group.leader_cannot_commit.load(Ordering::Relaxed) => {}
+                _ => return Ok(()),
+            }
+            tokio::time::sleep(CONFIRM_PAUSE).await;
+        }
+        Err(ManageError::NoQuorum(name.to_owned()))
     }
 
     /// Lists the groups with a log here whose machines compare their states.

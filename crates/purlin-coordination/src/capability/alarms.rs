@@ -38,6 +38,10 @@ fn refusal(raft: &Raft, status: &GroupStatus) -> Option<Alarm> {
             "writes, because its leader lacks disk space: enlarge the volume",
         ));
     }
+    if raft.is_stalled(name) {
+        let why = "writes, because no majority has stored an entry for 10 s: check whether the disks of its voters hang";
+        return Some(alarm("disk", why));
+    }
     let usage = raft.opened::<Coordination>(name)?.stale(Coordination::usage).ok()?.value;
     let counts = [
         ("leases", usage.leases, limits::LEASES_MAX),

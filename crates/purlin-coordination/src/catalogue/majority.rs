@@ -26,6 +26,8 @@ pub struct Majority {
     is_open: bool,
     /// The nodes whose log has entries, and the voters that did not reply.
     copies: BTreeSet<NodeName>,
+    /// The voters that reply, but whose log is of no use to the group.
+    impaired: BTreeSet<NodeName>,
 }
 
 /// Returns the replica with the most recent members: that of the leader, or else the newest log.
@@ -97,7 +99,17 @@ impl Survey {
             let copies = copies.map(|(node, _)| *node).chain(silent).cloned().collect();
             let has_leader = newest.is_some_and(|it| it.leads);
             let (group, failed_links) = (group.to_owned(), failed_links(&replicas));
-            all.push(Majority { group, has_leader, voters, failed_links, is_open, copies });
+            let impaired = replicas.iter().filter(|(_, it)| it.cannot_vote() && !it.is_excluded);
+            let impaired = impaired.map(|(node, _)| (*node).clone()).collect();
+            all.push(Majority {
+                group,
+                has_leader,
+                voters,
+                failed_links,
+                is_open,
+                copies,
+                impaired,
+            });
         }
         all
     }
@@ -193,6 +205,8 @@ impl Majority {
             .iter()
             .filter(|(voter, counts)| voter != node && (!counts || stopping.contains(voter)));
         let missing = Vec::from_iter(missing.map(|(voter, _)| voter.as_str())).join(", ");
+        let impaired =
+            set.iter().map(|it| &it.0).find(|it| *it != node && self.impaired.contains(*it));
         let remedy = match missing.is_empty() {
             true => "add voters first".to_owned(),
             false if !self.is_open => {
@@ -200,6 +214,11 @@ impl Majority {
             }
             false if set.iter().all(|(voter, counts)| *counts || voter == node) => {
                 format!("wait until the hold or the drain of {missing} has ended")
+            }
+            false if let Some(voter) = impaired => {
+                format!(
+                    "{voter} runs, but its disk is full, hangs or is damaged: see `purlin status`"
+                )
             }
             false => match self.failed_links.first() {
                 Some([one, other]) => format!("repair the link between {one} and {other}"),

@@ -137,9 +137,10 @@ impl Catalogue {
         }
         let mut replicas = raft.stored_replicas(&groups);
         // A voter without disk space stops as soon as its reserved space is used, and a damaged one at its next bad page.
-        let has_space = raft.has_disk_space();
+        let hangs = self.0.data.upgrade().is_some_and(|data| data.hang_alarm().is_some());
+        let can_write = !hangs && raft.has_disk_space();
         for (group, replica) in &mut replicas {
-            replica.votes &= has_space && !replica.is_damaged && !raft.lacks_space(group);
+            replica.votes &= can_write && !replica.is_damaged && !raft.lacks_space(group);
         }
         // A history arrives in the first handshake, before its sender is a member.
         let history = self.0.rpc.transport().history();

@@ -14,6 +14,8 @@ use crate::sync::FirstFetches;
 
 /// How long a new set waits for the greetings of the members. Some of them may not run it.
 pub(super) const GREETED_WITHIN: Duration = Duration::from_secs(2);
+/// How long a node that may be a wiped seed waits for a member. Members contact a missing seed every 2 s.
+const CONTACTED_WITHIN: Duration = Duration::from_secs(3);
 /// A copy that fetches nothing for this long no longer counts.
 const STALLED_AFTER: Duration = Duration::from_secs(30);
 /// How long a check waits for a copy. It covers the comparison of two equal replicas.
@@ -23,7 +25,8 @@ pub(super) const CHECK_EVERY: Duration = Duration::from_millis(20);
 /// The first copy of one set since its start. Pure.
 #[derive(Debug)]
 pub(super) struct FirstCopy {
-    started: Instant,
+    /// Until then, the set waits for a first member.
+    contacted_by: Instant,
     /// While it is incomplete: the fetched entries, and when that number was first seen.
     progress: Option<(u64, Instant)>,
 }
@@ -40,33 +43,64 @@ enum State {
 }
 
 impl FirstCopy {
-    pub(super) fn new(started: Instant) -> Self {
-        Self { started, progress: None }
+    pub(super) fn new(host: &Host) -> Self {
+        let wait = if may_be_wiped_seed(host) { CONTACTED_WITHIN } else { Duration::ZERO };
+        Self { contacted_by: host.clock().now() + wait, progress: None }
     }
 
     /// `members` is the number of the other alive members, or `usize::MAX` while the node joins.
     fn state(&mut self, now: Instant, fetches: FirstFetches, members: usize) -> State {
         let FirstFetches { neighbours, is_incomplete, entries } = fetches;
         self.progress.take_if(|(before, _)| !is_incomplete || *before != entries);
+        if members > 0 && members < usize::MAX {
+            self.contacted_by = self.contacted_by.min(now);
+        }
         if is_incomplete {
             let (_, since) = self.progress.get_or_insert((entries, now));
             let has_stalled = now.saturating_since(*since) >= STALLED_AFTER;
             return if has_stalled { State::Idle } else { State::Fetching(entries) };
         }
         match neighbours {
-            _ if neighbours < members && now < self.started + GREETED_WITHIN => State::Greeting,
+            0 if now < self.contacted_by => State::Greeting,
+            _ if neighbours < members && now < self.contacted_by + GREETED_WITHIN => {
+                State::Greeting
+            }
             0 => State::Idle,
             _ => State::Complete,
         }
     }
 }
 
+/// Whether members may know this node's address, although its disk knows none of them. With Raft, the group
+/// `main` keeps such a node unready.
+fn may_be_wiped_seed(host: &Host) -> bool {
+    let settings = host.settings();
+    host.data_dir().is_ok_and(|data| !data.was_used())
+        && settings.address("cluster.bind").is_some_and(|it| it.port() != 0)
+        && settings.list("raft.voters").is_empty()
+}
+
 impl ReplicaSets {
-    /// Returns why this node is not ready, if it is still copying a durable set.
+    /// Returns why this node is not ready, if it is still copying a durable set, or cannot store one.
     #[doc(hidden)]
     pub async fn unready_reason(host: &Host) -> Option<String> {
-        let set = Self::incomplete_set(host).await?;
+        let Some(set) = Self::incomplete_set(host).await else { return Self::unsaved(host) };
         Some(format!("this node is still copying the replicated data `{set}`"))
+    }
+
+    /// Explains why this node may have changes of the durable sets only in memory.
+    pub(super) fn unsaved(host: &Host) -> Option<String> {
+        let hang = host.data_dir().ok()?.hang_alarm();
+        hang.map(|it| format!("on {}, {}", host.id().name, it.text))
+            .or_else(|| Self::failed_set(host))
+    }
+
+    /// Describes a set that has changes which this node has failed to store.
+    pub(super) fn failed_set(host: &Host) -> Option<String> {
+        let sets = host.started::<ReplicaCapability>()?.started.lock().clone();
+        let (set, error) = sets.iter().find_map(|(set, _)| Some((set, set.append_failure()?)))?;
+        let (me, set) = (&host.id().name, set.status().name);
+        Some(format!("{me} has changes of the replicated data `{set}` only in memory ({error})"))
     }
 
     pub(super) fn copying_alarm(&self, host: &Host) -> Option<Alarm> {
@@ -116,7 +150,7 @@ mod tests {
 
     /// Returns the state after each of these steps, in a cluster with two other members.
     fn states<const N: usize>(steps: [(u64, usize, Option<u64>); N]) -> [State; N] {
-        let mut copy = FirstCopy::new(Instant::ZERO);
+        let mut copy = FirstCopy { contacted_by: Instant::ZERO, progress: None };
         steps.map(|(seconds, neighbours, fetched)| {
             let (is_incomplete, entries) = (fetched.is_some(), fetched.unwrap_or(0));
             let now = Instant::ZERO + Duration::from_secs(seconds);

@@ -1,7 +1,8 @@
 //! Decides whether the durable sets need a node to keep running.
 //!
-//! They need it while another member is still copying one, and while no neighbour has its own writes, as just
-//! after a partition. A node that is down cannot be asked, and must be replaceable, so it is not needed.
+//! They need it while another member is still copying one, while no other member can store them, and while no
+//! neighbour has its own writes, as just after a partition. A node that is down cannot be asked, and must be
+//! replaceable, so it is not needed.
 
 use std::time::Duration;
 
@@ -18,19 +19,21 @@ use super::{
 use crate::sync::Delivery;
 
 pub(super) const METHOD: &str = "purlin-replica.need";
-/// The request names the node that is to stop, and the reply gives the receiver's reason against that. Earlier
-/// releases reject it.
-const NEED: Method<NodeName, Option<String>> = Method::new(METHOD);
+/// The request names the node that is to stop. Earlier releases reject it.
+const NEED: Method<NodeName, Reply> = Method::new(METHOD);
 /// Above [`GREETED_WITHIN`], and below the time for an objection to a drain.
 const REPLY_WITHIN: Duration = Duration::from_secs(3);
+
+/// The receiver's reason against the stop, and the result of [`ReplicaSets::unsaved`] there.
+type Reply = (Option<String>, Option<String>);
 
 pub(super) fn serve(host: &Host) -> Result<(), BoxError> {
     let (weak, Ok(rpc)) = (host.downgrade(), host.rpc()) else { return Ok(()) };
     Ok(rpc.serve(NEED, move |_, node| {
         let host = weak.upgrade();
         async move {
-            let Some(host) = host else { return Ok(None) };
-            Ok(own_reason(&host, &node).await)
+            let Some(host) = host else { return Ok(Reply::default()) };
+            Ok((own_reason(&host, &node).await, ReplicaSets::unsaved(&host)))
         }
     })?)
 }
@@ -47,7 +50,14 @@ impl ReplicaSets {
             own_reason(host, node),
             async { ask_stopping(host, rpc, Some(node).filter(|it| *it != me)?).await }
         );
-        replies.into_iter().filter_map(|(_, reply)| reply.ok()?).chain(own).chain(its).min()
+        let (reasons, mut unsaved): (Vec<_>, Vec<_>) =
+            replies.into_iter().map(|(_, reply)| reply.unwrap_or_default()).unzip();
+        unsaved.extend((me != node).then(|| Self::unsaved(host)));
+        // `None` is the least, so one member that stores its changes is enough.
+        let unsaved = unsaved.into_iter().min().flatten();
+        let unsaved =
+            unsaved.map(|text| format!("{text}, and {node} may have the only stored copy"));
+        reasons.into_iter().chain([own, its]).flatten().min().or(unsaved)
     }
 }
 
@@ -63,7 +73,7 @@ async fn ask_stopping(host: &Host, rpc: &MembersRpc, node: &NodeName) -> Option<
             ));
         }
         match rpc.call(node, NEED, node, REPLY_WITHIN).await {
-            Ok(reason) => return reason,
+            Ok((reason, _)) => return reason,
             Err(MemberCallError::Call(CallError::NoMethod(_))) => return None,
             Err(_) => sleep(CHECK_EVERY).await,
         }

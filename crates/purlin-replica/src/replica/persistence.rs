@@ -49,6 +49,11 @@ impl ReplicaSet {
             Err(_closed) => Err(AppendError::Closed),
         }
     }
+
+    /// Returns the error of a change that is not on disk, until a snapshot has it.
+    pub(crate) fn append_failure(&self) -> Option<AppendError> {
+        self.inner.flushed.borrow().failed.as_ref().map(|(_, error)| error.clone())
+    }
 }
 
 impl Inner {

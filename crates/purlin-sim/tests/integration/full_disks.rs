@@ -19,6 +19,7 @@ use purlin::{
         flags::{FlagsError, Reason},
     },
     supervisor::singleton::SingletonRun,
+    tables::Definition,
     work::{
         JobError,
         workflow::{Flow, Step, StepOptions, Workflow, WorkflowHandle},
@@ -263,4 +264,50 @@ fn no_step_starts_while_a_full_disk_cannot_store_the_previous_result() {
         steps => Err(steps),
     };
     world.until(("the second step", second), secs(90)).unwrap();
+}
+
+#[test]
+fn a_store_is_created_while_one_voter_has_a_full_disk_and_later_gets_that_voter() {
+    for full in ["a", "c"] {
+        let mut world = nodes(3, true);
+        world.fill_disk(full).disk(full).fail_writes(u32::MAX);
+        let create =
+            async |node: Node| node.tables().create(&Definition::new("t", ["id"])).await.map(drop);
+        world.run_for(secs(3)).unwrap().on("b", create).unwrap().unwrap();
+        world.heal().disk(full).fail_writes(0);
+        let groups = world.run_for(secs(30)).unwrap().at("b", |it| it.raft().unwrap().statuses());
+        assert_eq!(Vec::from_iter(groups.unwrap().iter().map(|it| it.voters.len())), [3, 3]);
+    }
+}
+
+/// Returns a cluster in which a write has failed, because `b` is down and `fault` has hit the disk of `c`.
+fn without_writable_majority(fault: fn(&mut World)) -> World {
+    let mut world = crate::catalogue::with_spares(&["d"]);
+    let lead = async |it: Node| it.raft().unwrap().transfer("main", &it.id().name, secs(5)).await;
+    world.on("a", lead).unwrap().unwrap();
+    fault(world.crash("b"));
+    world.on("a", async |it: Node| it.kv().unwrap().put("k", "v").await).unwrap().unwrap_err();
+    world.run_for(secs(2)).unwrap();
+    world
+}
+
+#[test]
+fn a_group_whose_majority_depends_on_a_hanging_disk_is_an_error_with_its_reason() {
+    let mut world = without_writable_majority(|it| _ = it.slow_disk("c", secs(600)));
+    let alarms = world.on("a", async |it: Node| it.host().alarms().await).unwrap();
+    assert!(alarms.iter().any(|it| it.text.contains("disks of its voters hang")), "{alarms:?}");
+}
+
+#[test]
+fn every_node_learns_that_the_majority_depends_on_a_voter_with_a_full_disk() {
+    let mut world =
+        without_writable_majority(|it| it.fill_disk("c").disk("c").fail_writes(u32::MAX));
+    let confirm = async |node: Node| {
+        let raft = node.raft().unwrap();
+        let reads = raft.confirm_majority("main", secs(2)).await.is_ok();
+        (reads, raft.confirm_writable("main", secs(2)).await.is_ok())
+    };
+    assert_eq!(["a", "c", "d"].map(|it| world.on(it, confirm).unwrap()), [(true, false); 3]);
+    world.restart("b").unwrap().run_for(secs(10)).unwrap();
+    assert_eq!(["a", "b", "d"].map(|it| world.on(it, confirm).unwrap()), [(true, true); 3]);
 }

@@ -52,7 +52,21 @@ fn the_only_voter_that_reaches_both_others_is_not_safe_to_stop() {
 fn a_voter_whose_disk_is_almost_full_does_not_count_for_a_stop() {
     let mut world = led_by_a();
     world.disk("c").limit(world.disk("c").bytes() + (1 << 20));
-    assert!(need(&mut world, "b").is_some());
+    let why = need(&mut world, "b").unwrap();
+    assert!(why.contains("c runs, but its disk is full"), "{why}");
+}
+
+#[test]
+fn a_node_whose_disk_hangs_is_unready_and_does_not_count_for_a_stop() {
+    for hanging in ["a", "c"] {
+        let mut world = led_by_a();
+        world.slow_disk(hanging, secs(20)).run_for(secs(8)).unwrap();
+        let alarms = world.on(hanging, async |it: Node| it.host().alarms().await).unwrap();
+        assert!(alarms.iter().any(|it| it.text.contains("/data hangs")), "{alarms:?}");
+        assert!(!is_ready(&mut world, hanging) && need(&mut world, "b").is_some());
+        world.heal().run_for(secs(30)).unwrap();
+        assert!(is_ready(&mut world, hanging) && need(&mut world, "b").is_none());
+    }
 }
 
 /// Returns a cluster in which `c` has just started with a new disk, and fetches 500 entries over slow links.
@@ -113,4 +127,42 @@ fn a_node_is_needed_after_a_partition_until_another_has_its_replicated_writes() 
         assert!(world.on(asked, need).unwrap().is_some(), "{asked}");
     }
     assert_eq!(world.heal().run_for(secs(10)).unwrap().on("a", need).unwrap(), None);
+}
+
+/// Makes the disks of `full` refuse a replicated write of `a`.
+fn with_unsaved_write(full: &[&str]) -> World {
+    let mut world = with_spares(&[]);
+    full.iter().for_each(|name| world.disk(name).fail_writes(u32::MAX));
+    world.at("a", |node| node.crdt().grow("k", 1).unwrap());
+    world.run_for(secs(2)).unwrap();
+    world
+}
+
+#[test]
+fn a_node_is_unready_while_it_has_replicated_data_only_in_memory() {
+    let mut world = with_unsaved_write(&["c"]);
+    assert!(!is_ready(&mut world, "c"));
+    world.disk("c").fail_writes(0);
+    assert!(is_ready(world.run_for(secs(5)).unwrap(), "c"));
+}
+
+#[test]
+fn a_node_is_needed_while_no_other_has_stored_the_replicated_data() {
+    let need = async |node: Node| ReplicaSets::need(node.host(), &"a".parse().unwrap()).await;
+    assert_eq!(with_unsaved_write(&["c"]).on("c", need).unwrap(), None);
+    let mut world = with_unsaved_write(&["b", "c"]);
+    for asked in ["a", "b"] {
+        assert!(world.on(asked, need).unwrap().is_some_and(|it| it.contains("only in memory")));
+    }
+}
+
+#[test]
+fn a_wiped_seed_without_raft_is_ready_only_when_it_has_the_replicated_data() {
+    let mut world = World::new(1);
+    world.start_with("a", |node| node.set("cluster.seeds", "")).unwrap().start("b").unwrap();
+    world.at("b", |node| node.crdt().grow("k", 1).unwrap());
+    world.run_for(secs(5)).unwrap().crash("a").run_for(secs(20)).unwrap();
+    world.lose_disk("a").restart("a").unwrap();
+    assert!((0..100).any(|_| is_ready(&mut world, "a")));
+    assert_eq!(world.at("a", |node| node.crdt().status().keys), Some(1));
 }
