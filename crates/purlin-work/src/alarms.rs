@@ -113,7 +113,7 @@ impl Work {
         }
     }
 
-    /// Raises the alarm of a full store if `error` suggests one. The next probe checks it.
+    /// Raises the alarm of a full store if `error` suggests one. [`Work::check_capacity`] clears it.
     pub(crate) fn note_refusal(&self, error: &WorkError) {
         if let WorkError::Refused(it) = error
             && it.kind == RefusalKind::Full
@@ -123,22 +123,28 @@ impl Work {
         }
     }
 
-    /// Whether the store has used nearly all of a limit. A large request can be refused long before.
-    async fn is_full(&self) -> bool {
+    /// Raises the alarm of a full store if a job of average size does not fit. Clears it once a twentieth is free,
+    /// although a large request can still be refused then.
+    pub(crate) async fn check_capacity(&self) {
         let status = tokio::time::timeout(PROBE_WITHIN, self.query(Query::Status)).await;
-        let Ok(Ok(QueryResult::Status(it))) = status else { return false };
-        let usage = [(it.jobs, it.capacity.jobs_max), (it.bytes, it.capacity.bytes_max)];
-        usage.into_iter().any(|(used, most)| used >= most - most / 20)
+        let Ok(Ok(QueryResult::Status(it))) = status else { return };
+        let usage =
+            [("jobs", it.jobs, it.capacity.jobs_max), ("bytes", it.bytes, it.capacity.bytes_max)];
+        let full = usage.iter().find(|(_, used, most)| used + used / it.jobs.max(1) > *most);
+        if usage.iter().all(|(_, used, most)| *used < most - most / 20) {
+            self.alarms().set(STORE, FULL, None);
+        } else if let Some((what, used, most)) = full {
+            let text = format!(
+                "the job store is full: it has {used} {what}, and work.{what}_max is {most}; wait for jobs to end, or cancel some"
+            );
+            self.alarms().set(STORE, FULL, Some(text));
+        }
     }
 
     /// Sends a command without effect if the store has an alarm, which a success clears. A node
     /// without workers would otherwise keep the alarm until its next enqueue.
     pub(crate) async fn probe_failed_store(&self) {
-        let has = |subject: &str| self.alarms().0.lock().contains_key(&(STORE, subject.to_owned()));
-        if has(FULL) && !self.is_full().await {
-            self.alarms().set(STORE, FULL, None);
-        }
-        let has_alarm = has("");
+        let has_alarm = self.alarms().0.lock().contains_key(&(STORE, String::new()));
         if has_alarm {
             drop(tokio::time::timeout(PROBE_WITHIN, self.execute(Command::raise_tokens(0))).await);
         }

@@ -334,6 +334,9 @@ impl Service for JobService {
     }
 
     async fn alarms(&self, _: &Host) -> Vec<Alarm> {
+        if let Some(work) = self.if_started() {
+            Box::pin(work.check_capacity()).await;
+        }
         Box::pin(self.work.probe_failed_store()).await;
         self.work.alarms().current()
     }
