@@ -2263,6 +2263,16 @@ class Raft(Group):
         request = Request("POST", "/v1/raft/recover-all", json=body)
         return self._client.send(request).json()
 
+    def release_stop(self, node: str) -> models.ReleasedStopReport:
+        """Ends the reservation of a stop that will not happen. Succeeds if there is none.
+
+        DELETE /v1/raft/safe-to-stop/{node}
+
+        :param node: A member's name
+        """
+        request = Request("DELETE", f"/v1/raft/safe-to-stop/{segment(node)}")
+        return self._client.send(request).json()
+
     def resume(self, body: models.RaftResumeRequest) -> models.RaftGroupsReport:
         """Resumes a group's state machine after a panicking command halted it on all members. That command
         is skipped. Any member forwards the request to the leader.

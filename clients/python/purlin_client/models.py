@@ -3152,6 +3152,14 @@ class ReleasedReport(TypedDict):
     released: bool
 
 
+class ReleasedStopReport(TypedDict):
+    """A node whose stop is no longer reserved."""
+    #: The node's name.
+    node: str
+    #: Whether its stop was reserved before the request.
+    was_held: bool
+
+
 class RemovedEvents(TypedDict):
     """The result of deleting or truncating a stream."""
     #: The number of events that this request removed.

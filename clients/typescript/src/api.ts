@@ -2508,6 +2508,16 @@ export class Raft extends Group {
   }
 
   /**
+   * Ends the reservation of a stop that will not happen. Succeeds if there is none.
+   *
+   * `DELETE /v1/raft/safe-to-stop/{node}`
+   * @param node A member's name
+   */
+  async releaseStop(node: string): Promise<models.ReleasedStopReport> {
+    return (await this.client.send({ method: "DELETE", path: `/v1/raft/safe-to-stop/${segment(node)}` })).json();
+  }
+
+  /**
    * Resumes a group's state machine after a panicking command halted it on all members. That command
    * is skipped. Any member forwards the request to the leader.
    *

@@ -3255,6 +3255,14 @@ export interface ReleasedReport {
   released: boolean;
 }
 
+/** A node whose stop is no longer reserved. */
+export interface ReleasedStopReport {
+  /** The node's name. */
+  node: string;
+  /** Whether its stop was reserved before the request. */
+  was_held: boolean;
+}
+
 /** The result of deleting or truncating a stream. */
 export interface RemovedEvents {
   /** The number of events that this request removed. */

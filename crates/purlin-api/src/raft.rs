@@ -149,6 +149,21 @@ endpoints! {
         errors: [errors::READ, errors::STOP, &[(504, "The stop may have been reserved")]],
     }
 
+    /// Ends the reservation of a stop that will not happen. Succeeds if there is none.
+    ReleaseStop = DELETE "/v1/raft/safe-to-stop/{node}" {
+        id: "release_stop" in "raft",
+        access: Access::Token(Role::Operate),
+        grant: GrantRule::Unrestricted,
+        traffic: Traffic::Critical,
+        audit: Audit::Always,
+        path: {
+            /// A member's name
+            node: Segment,
+        },
+        response: 200 Json<ReleasedStopReport> = "The stop is not reserved",
+        errors: [errors::READ, &[(409, "Raft is disabled on this node"), (504, "The reservation may have ended")]],
+    }
+
     /// Returns the autopilot's settings, and how many failures the cluster tolerates.
     GetAutopilot = GET "/v1/raft/autopilot" {
         id: "autopilot" in "raft",

@@ -344,7 +344,7 @@ async fn on_node_with_all_data<T>(
     client: &Client,
     request: impl AsyncFn(&Client) -> Result<T, Failure>,
 ) -> Result<(Client, T), Failure> {
-    let first = client.pinned().await?;
+    let first = client.preferring_ready().await.pinned().await?;
     let refusal = match request(&first).await {
         Err(failure) if failure.word() == "partial_node" => failure,
         result => return Ok((first, result?)),

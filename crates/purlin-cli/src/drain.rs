@@ -46,8 +46,14 @@ struct DrainResult<'a> {
 pub(crate) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output) -> CommandResult {
     let name = target_name(client, args).await?;
     // The target stops answering, so it must not be asked through another node.
-    let client = &client.on(None);
-    let members = Members::of(client).await?;
+    let mut client = client.on(None);
+    let mut members = Members::of(&client).await?;
+    // A node that is cut off lists all others as down.
+    if members.find(&name).is_some_and(|it| !it.is_reachable()) {
+        client = client.preferring_ready().await;
+        members = Members::of(&client).await?;
+    }
+    let client = &client;
     let target = members.find(&name).ok_or_else(|| members.no_such_member(&name))?;
     if !target.is_reachable() {
         let advice = if args.remove { ": remove it with `purlin forget`" } else { "" };
@@ -56,6 +62,9 @@ pub(crate) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output
     let address = target.http_addr.as_deref().ok_or_else(|| {
         Failure::NotDone(format!("{name} advertises no HTTP address: drain it by sending SIGTERM"))
     })?;
+    if !args.force {
+        check_not_cut_off(client, &members, &name).await?;
+    }
     let drained = match args.remove {
         true => remove(client, &members, target, address, args, output).await?,
         false => drain_member(client, target, address, args, output).await?,
@@ -95,6 +104,18 @@ async fn target_name(client: &Client, args: &DrainArgs) -> Result<String, Failur
             "name the node: purlin drain NODE, or purlin drain --node URL".to_owned(),
         )),
     }
+}
+
+/// A node that is cut off takes itself for the last running member, which may drain. Another node shows that it is not.
+async fn check_not_cut_off(client: &Client, members: &Members, name: &str) -> Result<(), Failure> {
+    if members.count("alive") == 1
+        && let Some(other) = client.given_node(|found| found != name).await
+        && let Some(risk) = Members::cut_off_risk(&other, name).await
+    {
+        let text = format!("{risk}; to drain it anyway, pass --force");
+        return Err(Failure::Refused { code: "needs_replica".to_owned(), text });
+    }
+    Ok(())
 }
 
 /// Gives the votes of `target` to other nodes, drains it, and removes it from the member lists.

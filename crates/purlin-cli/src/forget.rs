@@ -32,7 +32,7 @@ pub(crate) async fn forget(
     args: &ForgetArgs,
     output: &mut Output,
 ) -> CommandResult {
-    let (name, client) = (&args.member, &client.pinned().await?);
+    let (name, client) = (&args.member, &client.preferring_ready().await.pinned().await?);
     let members = Members::of(client).await?;
     let member = members.find(name);
     if let Some(member) = member.filter(|member| member.is_reachable()) {

@@ -50,6 +50,19 @@ impl Members {
         Failure::NotDone(format!("no member is called {name}; members are {}", known.join(", ")))
     }
 
+    /// Explains the risk if the node of `client` does not reach `name`, although a URL that the user gave does.
+    /// The members cannot tell such a node from a dead one.
+    #[doc(hidden)]
+    pub async fn cut_off_risk(client: &Client, name: &str) -> Option<String> {
+        let members = Self::of(client).await.ok()?;
+        members.find(name).filter(|it| matches!(it.state.as_str(), "suspect" | "down"))?;
+        client.given_node(|found| found == name).await?;
+        Some(format!(
+            "{name} runs, but is cut off from other members, and may have the only copy of its writes to replicated \
+             data: repair the network, or restart it with its disk"
+        ))
+    }
+
     /// Returns [`Member::client`] of the member `name`.
     pub async fn client(&self, name: &str, cluster: &Client) -> Option<Client> {
         self.find(name)?.client(cluster).await

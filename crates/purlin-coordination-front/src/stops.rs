@@ -141,8 +141,7 @@ async fn check_once(
         tokio::join!(Box::pin(survey(node, catalogue, name)), catalogue.other_need(name));
     let groups = survey.majorities(&BTreeSet::new());
     if node.cluster().view().get(name).is_none() && !groups.iter().any(|it| it.has_voter(name)) {
-        let detail = format!("{name} is no member and no voter: see `purlin members`");
-        return Err(Problem::new(StatusCode::NOT_FOUND, "no_member", "No such member", detail));
+        return Err(no_member(name));
     }
     // The maker of a hold just after a new one sees that one, and withdraws.
     let own = marks.get(&(name.clone(), Mark::Stop));
@@ -158,7 +157,9 @@ async fn check_once(
     let Some(mut why) = why else { return Ok(own.is_some()) };
     if !others.is_empty() {
         let others = Vec::from_iter(others.iter().map(NodeName::as_str)).join(", ");
-        why += &format!(" (a hold counts {others} as stopped)");
+        why += &format!(
+            " (a hold counts {others} as stopped; `purlin safe-to-stop NODE --release` ends an unused one)"
+        );
     }
     Err(not_safe(name, &why))
 }
@@ -183,6 +184,24 @@ pub(crate) async fn conflicting_hold(
             voters.len()
         )
     })
+}
+
+/// Ends the hold of `name`. Returns whether it had one.
+pub(crate) async fn release_stop(
+    node: &ClusterHost,
+    catalogue: &Catalogue,
+    name: &NodeName,
+) -> Result<bool, Problem> {
+    let marks = catalogue.marks().await.map_err(|error| kv_problem(&error))?;
+    if !marks.contains_key(&(name.clone(), Mark::Stop)) {
+        return node.cluster().view().get(name).map(|_| false).ok_or_else(|| no_member(name));
+    }
+    catalogue.unmark(name, Mark::Stop).await.map(|()| true).map_err(|error| kv_problem(&error))
+}
+
+fn no_member(name: &NodeName) -> Problem {
+    let detail = format!("{name} is no member: see `purlin members`");
+    Problem::new(StatusCode::NOT_FOUND, "no_member", "No such member", detail)
 }
 
 fn not_safe(name: &NodeName, why: &str) -> Problem {

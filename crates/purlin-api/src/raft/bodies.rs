@@ -300,6 +300,17 @@ pub struct SafeToStopReport {
     pub hold_ms: Option<u64>,
 }
 
+/// A node whose stop is no longer reserved.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct ReleasedStopReport {
+    /// The node's name.
+    pub node: String,
+    /// Whether its stop was reserved before the request.
+    pub was_held: bool,
+}
+
 /// Body of `POST /v1/raft/autopilot`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -107,6 +107,17 @@ fn a_hold_lets_only_one_of_three_voters_stop() {
 }
 
 #[test]
+fn a_released_hold_lets_another_voter_stop() {
+    let cluster = Cluster::start(3);
+    wait_for(&cluster, 1, "safe-to-stop n3 --hold 10m", 0, "reserved");
+    assert!(run(&cluster, 1, "safe-to-stop n2").1.contains("--release"));
+    assert!(run(&cluster, 2, "safe-to-stop n3 --release").1.contains("no longer reserved"));
+    wait_for(&cluster, 1, "safe-to-stop n3 --release", 0, "was not reserved");
+    wait_for(&cluster, 1, "safe-to-stop n9 --release", 1, "no member");
+    wait_for(&cluster, 1, "safe-to-stop n2", 0, "n2 is safe to stop");
+}
+
+#[test]
 fn a_change_of_voters_is_refused_if_the_reserved_stops_would_end_its_majority() {
     let cluster = Cluster::start(4);
     wait_for(&cluster, 1, "raft members main --voters n1,n2,n3", 0, "");
@@ -565,6 +576,10 @@ fn a_full_job_store_is_an_error() {
     fs::write(path, config).unwrap();
     cluster.start_node(1);
     wait_for(&cluster, 1, "jobs enqueue idle", 1, "the job store is full");
+    wait_for(&cluster, 1, "status", 1, "the job store is full");
+    cluster.signal(1, Signal::SIGKILL);
+    cluster.start_node(1);
+    wait_until_ready(&cluster, 1);
     wait_for(&cluster, 1, "status", 1, "the job store is full");
 }
 

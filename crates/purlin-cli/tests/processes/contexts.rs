@@ -90,14 +90,39 @@ fn a_write_goes_to_another_node_of_the_context_if_the_first_is_frozen() {
     cluster.signal(1, Signal::SIGCONT);
 }
 
-#[test]
-fn writes_and_recoveries_go_to_another_node_of_the_context_if_the_first_is_cut_off() {
+/// Runs `check` on a cluster whose node n1 is cut off.
+fn with_first_node_cut_off(check: impl FnOnce(&Cluster)) {
     let cluster = Cluster::start_with(Sandbox::new(), 3, &["--allow-chaos"]);
     let plan = "steady_state = { probes = 'members', tolerate = '9m' }\n\
         [[fault]]\nkind = 'partition'\ntarget = 'n1'\nfor = '9m'";
     fs::write(cluster.sandbox.path("cut.toml"), plan).unwrap();
     let _experiment = cluster.sandbox.spawn("--node n2 chaos run cut.toml --force");
     cluster.wait_for_state(1, "n2", "down", TIMEOUT);
-    cluster.sandbox.expect_exit(0, "kv put a two");
-    assert_eq!(cluster.sandbox.expect_exit(0, "recover"), "no group has lost its majority");
+    cluster.wait_for_state(1, "n3", "down", TIMEOUT);
+    cluster.wait_for_state(2, "n1", "down", TIMEOUT);
+    check(&cluster);
+}
+
+#[test]
+fn a_running_node_that_is_cut_off_is_neither_safe_to_stop_nor_drained() {
+    with_first_node_cut_off(|cluster| {
+        wait_for(cluster, 2, "kv put a one", 0, "");
+        for line in ["safe-to-stop n1", "drain n1", "drain n1 --remove"] {
+            let refusal = cluster.sandbox.expect_exit(1, line);
+            assert!(refusal.contains("n1 runs, but is cut off"), "{line}: {refusal}");
+        }
+    });
+}
+
+#[test]
+fn writes_and_recoveries_go_to_another_node_of_the_context_if_the_first_is_cut_off() {
+    with_first_node_cut_off(|cluster| {
+        cluster.sandbox.expect_exit(0, "kv put a two");
+        assert_eq!(cluster.sandbox.expect_exit(0, "recover"), "no group has lost its majority");
+        cluster.sandbox.expect_exit(0, "backup file");
+        cluster.sandbox.expect_exit(0, "raft transfer main n3");
+        let refusal = cluster.sandbox.expect_exit(1, "--node n1 raft members main --voters n1,n2");
+        assert!(refusal.contains("ask another node"), "{refusal}");
+        assert!(cluster.sandbox.expect_exit(1, "drain n2").contains("group main"));
+    });
 }

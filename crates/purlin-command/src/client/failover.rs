@@ -49,13 +49,15 @@ impl Client {
         })
     }
 
-    /// Returns a client for the first node that reports readiness, or this client if none does.
+    /// Returns a client for the first node that responds. If that node is not ready and another is, it is for that other.
     #[doc(hidden)]
     pub async fn preferring_ready(&self) -> Self {
         let has_choice = self.endpoints.len() > 1 && self.endpoints[0].member.is_none();
-        let ready = match self.api.as_ref().ok().filter(|_| has_choice) {
-            Some(api) => self.ready_node(api, None).await,
-            None => None,
+        let Some(api) = self.api.as_ref().ok().filter(|_| has_choice) else { return self.clone() };
+        let ready = match timeout(PROBE_WITHIN, api.send(Request::to(CheckReady::new(), ()))).await
+        {
+            Ok(Ok(response)) => Some(response.node),
+            _ => self.ready_node(api, None).await,
         };
         ready.map_or_else(|| self.clone(), |url| self.at(url.as_str()))
     }

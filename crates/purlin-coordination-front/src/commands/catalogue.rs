@@ -5,10 +5,12 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use purlin_api::raft::{
     self as api, AutopilotReport, AutopilotRequest, RecoveryReport, RecoveryRequest,
+    SafeToStopReport,
 };
 use purlin_command::{
     Client, CommandResult, Failure, Output,
     client::millis,
+    members::Members,
     output::{count, human_micros, report},
     parsers::duration,
 };
@@ -26,13 +28,14 @@ const RECOVER_WITHIN: Duration = Duration::from_secs(900);
 Examples:
   purlin safe-to-stop n2
   purlin safe-to-stop n2 --wait 10m --hold 5m && ssh n2 reboot
+  purlin safe-to-stop n2 --release    n2 will not stop after all
 
 Exit code 0: each Raft group in which the node votes keeps a majority without it, and those voters are
 caught up. Another node has its writes to replicated data, and none is still copying that data. Exit code 1
 names what needs the node.
 
 Without --hold, two callers can both get 0 for different nodes. A hold makes other checks and drains count
-the node as stopped, until its time ends or the node has started again.")]
+the node as stopped, until its time ends, the node has started again, or --release ends it.")]
 pub(super) struct SafeToStopArgs {
     /// The node's name
     #[arg(value_name = "NODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
@@ -43,6 +46,9 @@ pub(super) struct SafeToStopArgs {
     /// Reserve the stop for this long, at most a day [default: no reservation]
     #[arg(long, value_name = "DURATION", value_parser = hold)]
     hold: Option<Duration>,
+    /// End the node's hold, and check nothing; be sure that its maker will not stop the node
+    #[arg(long, conflicts_with_all = ["wait", "hold"])]
+    release: bool,
 }
 
 fn hold(text: &str) -> Result<Duration, String> {
@@ -110,16 +116,13 @@ pub(super) async fn safe_to_stop(
     output: &mut Output,
 ) -> CommandResult {
     let (name, started, mut noted) = (&args.member, Instant::now(), None);
+    if args.release {
+        let released = client.call(api::ReleaseStop::new(name), ()).await?;
+        let state = if released.was_held { "is no longer" } else { "was not" };
+        return report(&released, &format!("the stop of {name} {state} reserved"), output);
+    }
     let safe = loop {
-        let client = client.preferring_ready().await;
-        let result = match args.hold {
-            None => client.call_within(api::CheckStop::new(name), (), CHECK_WITHIN).await,
-            Some(hold) => {
-                client
-                    .call_within(api::HoldStop::new(name).hold_ms(millis(hold)), (), CHECK_WITHIN)
-                    .await
-            }
-        };
+        let result = check_stop(&client.preferring_ready().await, args).await;
         let may_pass = |failure: &Failure| {
             failure.word() == "not_safe"
                 || matches!(failure, Failure::Unreachable(_) | Failure::Unknown(_))
@@ -143,6 +146,17 @@ pub(super) async fn safe_to_stop(
     report(&safe, &format!("{name} is safe to stop{}", held.unwrap_or_default()), output)
 }
 
+async fn check_stop(client: &Client, args: &SafeToStopArgs) -> Result<SafeToStopReport, Failure> {
+    let name = &args.member;
+    // The node checks first, because the members may notice a partition only while it waits for `name`.
+    let safe = client.call_within(api::CheckStop::new(name), (), CHECK_WITHIN).await?;
+    if let Some(text) = Members::cut_off_risk(client, name).await {
+        return Err(Failure::Refused { code: "not_safe".to_owned(), text });
+    }
+    let Some(hold) = args.hold else { return Ok(safe) };
+    client.call_within(api::HoldStop::new(name).hold_ms(millis(hold)), (), CHECK_WITHIN).await
+}
+
 pub(super) async fn autopilot(
     client: &Client,
     command: &AutopilotCommand,
@@ -158,7 +172,7 @@ pub(super) async fn autopilot(
         })),
     };
     let state: AutopilotReport = match &request {
-        None => client.call(api::GetAutopilot::new(), ()).await?,
+        None => client.preferring_ready().await.call(api::GetAutopilot::new(), ()).await?,
         Some(request) => client.call(api::SetAutopilot::new(), request).await?,
     };
     if output.is_json() {

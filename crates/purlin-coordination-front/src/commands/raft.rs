@@ -47,6 +47,7 @@ pub(crate) async fn raft(
                 spread: *spread,
                 dry_run: *dry_run,
             };
+            let client = client.preferring_ready().await;
             let report =
                 client.call_within(api::ChangeMembers::new(), &request, MEMBERS_WITHIN).await?;
             match &report.members {
@@ -97,7 +98,8 @@ pub(crate) async fn raft(
         }
         RaftCommand::Transfer { group, to } => {
             let request = RaftTransferRequest { group: group.clone(), to: to.clone() };
-            let report = client.call(api::Transfer::new(), &request).await?;
+            let report =
+                client.preferring_ready().await.call(api::Transfer::new(), &request).await?;
             if output.is_json() {
                 return output.json(&report);
             }

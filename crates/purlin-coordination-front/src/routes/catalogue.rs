@@ -3,7 +3,9 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use axum::{Json, extract::State};
-use purlin_api::raft::{self as api, AutopilotReport, AutopilotRequest, SafeToStopReport};
+use purlin_api::raft::{
+    self as api, AutopilotReport, AutopilotRequest, ReleasedStopReport, SafeToStopReport,
+};
 use purlin_coordination::{
     CoordinationCapability,
     catalogue::{Autopilot, Catalogue, GLOBAL, MAIN, Survey},
@@ -26,6 +28,7 @@ pub(super) fn routes() -> Module {
     Module::new()
         .serve::<api::CheckStop, _>(check_stop)
         .serve::<api::HoldStop, _>(hold_stop)
+        .serve::<api::ReleaseStop, _>(release_stop)
         .serve::<api::GetAutopilot, _>(autopilot)
         .serve::<api::SetAutopilot, _>(set_autopilot)
 }
@@ -63,6 +66,15 @@ async fn hold_stop(
     ))
     .await?;
     Ok(Json(build!(SafeToStopReport { node, hold_ms: Some(hold_ms) })))
+}
+
+async fn release_stop(
+    State(context): State<Context>,
+    Path(node): Path<String>,
+) -> Result<Json<ReleasedStopReport>, Problem> {
+    let name = node_name("node", &node)?;
+    let was_held = stops::release_stop(context.host(), catalogue(&context)?, &name).await?;
+    Ok(Json(build!(ReleasedStopReport { node, was_held })))
 }
 
 async fn autopilot(State(context): State<Context>) -> Result<Json<AutopilotReport>, Problem> {

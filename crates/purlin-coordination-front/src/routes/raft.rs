@@ -80,6 +80,7 @@ async fn members(
     let is_empty = named.voters.is_empty() && named.learners.is_empty();
     let group = request.group;
     check_own_members(&context, &group)?;
+    check_majority(&raft, &group).await?;
     let members = match request.spread {
         None if !request.dry_run => named,
         Some(count) if is_empty => {
@@ -111,6 +112,25 @@ async fn members(
     let zones = placement::zones(&context.host().cluster().view(), names);
     let members = Some(RaftMembersReport::new(group, &members, &zones, done));
     Ok(Json(RaftGroupsReport { members, ..groups::here(context.host()) }))
+}
+
+/// Refuses a change that this node could only send to a leader that is cut off or frozen. That request would wait
+/// for its whole timeout, and its outcome would be unknown.
+async fn check_majority(raft: &Raft, group: &str) -> Result<(), Problem> {
+    let Err(error @ ManageError::NoQuorum(_)) = raft.confirm_majority(group, TRANSFER_WITHIN).await
+    else {
+        return Ok(());
+    };
+    let detail = format!(
+        "this node reaches no majority of group {group}: ask another node, or see `purlin status`"
+    );
+    Err(Problem::new(
+        StatusCode::SERVICE_UNAVAILABLE,
+        "no_quorum",
+        "The group has no majority",
+        detail,
+    )
+    .with_outcome(Outcome::NotDone, &error.advice()))
 }
 
 /// Reports a request that has `done` its own change, but whose effect on another group is missing.
