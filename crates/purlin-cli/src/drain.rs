@@ -56,6 +56,9 @@ pub(crate) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output
     let client = &client;
     let target = members.find(&name).ok_or_else(|| members.no_such_member(&name))?;
     if !target.is_reachable() {
+        if let Some(risk) = Members::cut_off_risk(client, &name).await {
+            return Err(Failure::NotDone(risk));
+        }
         let advice = if args.remove { ": remove it with `purlin forget`" } else { "" };
         return Err(Failure::NotDone(format!("{name} is {} already{advice}", target.state)));
     }

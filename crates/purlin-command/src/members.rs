@@ -55,7 +55,10 @@ impl Members {
     #[doc(hidden)]
     pub async fn cut_off_risk(client: &Client, name: &str) -> Option<String> {
         let members = Self::of(client).await.ok()?;
-        members.find(name).filter(|it| matches!(it.state.as_str(), "suspect" | "down"))?;
+        // A node with a new disk does not list a member that it has never reached.
+        if members.find(name).is_some_and(|it| matches!(it.state.as_str(), "alive" | "left")) {
+            return None;
+        }
         client.given_node(|found| found == name).await?;
         Some(format!(
             "{name} runs, but is cut off from other members, and may have the only copy of its writes to replicated \

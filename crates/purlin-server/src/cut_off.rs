@@ -40,13 +40,14 @@ pub(crate) async fn end_streams(app: &App) {
     }
 }
 
-/// Changes the advice of a refusal from `retry` to `retry_elsewhere` if this node is cut off, or has a failed link.
+/// Changes the advice of a refusal from `retry` to `retry_elsewhere` if this node has left, is cut off, or has a failed link.
 pub(crate) async fn advise(app: &App, response: Response) -> Response {
     let is_refusal = response.status() == StatusCode::SERVICE_UNAVAILABLE
         && response.extensions().get::<ProblemSummary>().is_some_and(|it| !it.is_unknown);
     let node = app.host.node();
     if !is_refusal
-        || !(groups::has_failed_link(node)
+        || !(node.cluster().has_left()
+            || groups::has_failed_link(node)
             || Box::pin(groups::is_cut_off(node, REFUSALS_AFTER)).await)
     {
         return response;

@@ -17,9 +17,15 @@ use super::Client;
 
 /// It covers the wait for one frozen node, and a readiness check.
 const PROBE_WITHIN: Duration = Duration::from_secs(5);
-/// The refusals of a node that misses a majority. Other refusals may concern a request that is meant for that node.
-const NO_MAJORITY: [&str; 5] =
-    ["no_leader", "no_quorum", "events_unavailable", "jobs_unavailable", "tables_unavailable"];
+/// The refusals of a node that misses a majority, or has left. Other refusals may concern a request that is meant for that node.
+const NO_MAJORITY: [&str; 6] = [
+    "left",
+    "no_leader",
+    "no_quorum",
+    "events_unavailable",
+    "jobs_unavailable",
+    "tables_unavailable",
+];
 
 impl Client {
     /// Sends `request` to the first node that responds. If that node is cut off and has done nothing, a ready

@@ -154,7 +154,8 @@ impl GroupState {
         for attempt in 0.. {
             // A second founding is shut down while its node runs on. In the cluster's own group, the number of
             // its session may belong to another node, whose replies it would then receive.
-            if proposed.is_none() && (self.has_ended() || *self.shut_down.borrow()) {
+            let is_shut_down = *self.shut_down.borrow();
+            if proposed.is_none() && (self.has_ended() || (is_shut_down && !self.has_left())) {
                 let stopped = self.stopped(&self.me);
                 return Err(if is_unknown { CommandError::Unknown } else { stopped });
             }

@@ -103,11 +103,16 @@ async fn undelivered_set(host: &Host) -> Option<&'static str> {
     let mut sets =
         Vec::from_iter(durable.map(|(set, _)| (set.status().name, set.watch_delivery())));
     let until = host.clock().now() + GREETED_WITHIN;
+    let alive_before = Vec::from_iter(cluster.view().alive().map(|it| it.name().clone()));
     loop {
         let (view, is_late) = (cluster.view(), host.clock().now() >= until);
         // After a partition, a member is alive again before its connection is back.
         let misses_member =
             view.alive().any(|it| transport.peer(&it.id).is_some_and(|peer| peer.is_down()));
+        // A partition that has just begun takes the neighbours away during this wait.
+        let mut members = alive_before.iter().filter_map(|name| view.get(name));
+        let misses_member =
+            misses_member || members.any(|it| matches!(it.state, State::Suspect | State::Down));
         sets.retain(|(_, delivery)| match delivery() {
             Delivery::Done => false,
             Delivery::Behind => true,

@@ -287,7 +287,7 @@ fn without_writable_majority(fault: fn(&mut World)) -> World {
     world.on("a", lead).unwrap().unwrap();
     fault(world.crash("b"));
     world.on("a", async |it: Node| it.kv().unwrap().put("k", "v").await).unwrap().unwrap_err();
-    world.run_for(secs(2)).unwrap();
+    world.run_for(secs(8)).unwrap();
     world
 }
 

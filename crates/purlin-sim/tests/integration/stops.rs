@@ -129,6 +129,19 @@ fn a_node_is_needed_after_a_partition_until_another_has_its_replicated_writes() 
     assert_eq!(world.heal().run_for(secs(10)).unwrap().on("a", need).unwrap(), None);
 }
 
+#[test]
+fn a_node_is_needed_if_it_notices_a_partition_while_it_waits_for_the_delivery_of_its_writes() {
+    let mut world = with_spares(&[]);
+    world.isolate("c").at("c", |node| node.crdt().grow("k", 1).unwrap());
+    let ask = async |node: Node| {
+        while node.cluster().view().alive().count() > 1 {
+            ReplicaSets::need(node.host(), &node.id().name).await?;
+        }
+        Some(())
+    };
+    assert!(world.on("c", ask).unwrap().is_some());
+}
+
 /// Makes the disks of `full` refuse a replicated write of `a`.
 fn with_unsaved_write(full: &[&str]) -> World {
     let mut world = with_spares(&[]);
