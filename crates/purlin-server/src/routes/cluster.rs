@@ -91,9 +91,11 @@ async fn drain(
     }
     let _intent = guard.announce();
     if !is_forced {
+        // Both begin now. In a new partition, one check lasts until the other members count as down, and a
+        // second one would then take this node for the last member.
+        let (majority, objections) = tokio::join!(check_majority(node), check_objections(node));
         // The majority comes first here: a caller may wait for it, and then force the drain.
-        check_majority(node).await?;
-        check_objections(node).await?;
+        majority.and(objections)?;
     }
     Ok((StatusCode::ACCEPTED, Json(app.host.begin_drain(deadline).await)).into_response())
 }
