@@ -270,7 +270,7 @@ struct Inner {
     snapshots: Snapshots,
     /// When and why a received snapshot last could not be written to disk.
     snapshot_write_failure: Mutex<Option<(Instant, String)>>,
-    /// The commit index while later entries wait, and when it was first observed.
+    /// While the log has uncommitted entries: the commit index, and when `observe_commits` first saw it.
     commit_wait: Mutex<Option<(Option<u64>, Instant)>>,
     snapshot_bytes_sent: Arc<AtomicU64>,
     /// Set when a leader reports that this node is not a member. Cleared by the next append.

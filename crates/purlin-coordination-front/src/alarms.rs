@@ -29,13 +29,40 @@ const GROUPS_ASKED_MAX: usize = 32;
 pub async fn group_alarms(node: &ClusterHost) -> Vec<AlarmReport> {
     let Some(raft) = node.service::<CoordinationCapability>().raft() else { return Vec::new() };
     let (statuses, voters) = (raft.statuses(), Box::pin(surveyed_voters(node, raft)).await);
-    let (mut alarms, lost, changes) = tokio::join!(
+    let (mut alarms, lost, unformed, changes) = tokio::join!(
         alarms_of(node, raft, &statuses, voters),
         Box::pin(lost_elsewhere(node, &statuses)),
+        Box::pin(unformed(node, raft, &statuses)),
         Box::pin(crate::changes::alarms(node, &statuses))
     );
     alarms.extend(lost.into_iter().chain(changes));
+    // Another error describes a lost group better.
+    if alarms.iter().all(|it| it.severity != Severity::Error) {
+        alarms.extend(unformed);
+    }
     alarms
+}
+
+/// Reports a new group of jobs, events or tables that waits for a first voter which is not running.
+async fn unformed(
+    node: &ClusterHost,
+    raft: &Raft,
+    statuses: &[GroupStatus],
+) -> Option<AlarmReport> {
+    let (catalogue, view) =
+        (node.service::<CoordinationCapability>().catalogue()?, node.cluster().view());
+    let blank = statuses.iter().filter(|it| it.last.is_none()).map(|it| it.name.clone());
+    let blank = Vec::from_iter(blank.filter(|it| catalogue.owner(it) == Some(GroupMembers::Main)));
+    let is_down = |name: &NodeName| view.get(name).is_none_or(|it| !it.is_reachable());
+    let mut replicas = raft.stored_replicas(&blank).into_iter();
+    let (group, founder) =
+        replicas.find_map(|(group, it)| Some((group, it.founders.into_iter().find(is_down)?)))?;
+    raft.confirm_majority(&group, CONFIRM_TIMEOUT).await.err()?;
+    let text = format!(
+        "group {group} refuses writes, and its first voter {founder} is not running: if this lasts, start {founder}, \
+         or see `purlin recover`"
+    );
+    Some(cluster_alarm("no_majority", Severity::Error, text))
 }
 
 /// Asks the members for the voters of `main`, if this node knows only the first ones, and misses a member.

@@ -114,6 +114,8 @@ struct Inner {
     has_new_disk: bool,
     /// Set when `main` is opened, which needs the catalogue as its registrar.
     kv: OnceLock<Kv>,
+    /// The revision of `main` at this node's first read of the catalogue.
+    first_revision: OnceLock<u64>,
     copy: watch::Sender<Arc<LocalCopy>>,
     /// Whether the last write of the copy has failed, as on a full disk.
     is_copy_unsaved: AtomicBool,
@@ -179,6 +181,7 @@ impl Catalogue {
             is_new,
             has_new_disk: is_new && !copy.exists,
             kv: OnceLock::new(),
+            first_revision: OnceLock::new(),
             copy: watch::Sender::new(Arc::new(copy)),
             is_copy_unsaved: AtomicBool::new(false),
             refreshing: tokio::sync::Mutex::default(),

@@ -94,8 +94,8 @@ impl Engine {
         self.observe_commits().is_some_and(|since| since.elapsed() >= STALLED_AFTER)
     }
 
-    /// Returns since when entries have waited at the present commit index. The catalogue reads each status
-    /// once a second, which calls this, so appends need no clock.
+    /// Returns since when the log has had uncommitted entries and an unchanged commit index. Only this call measures
+    /// that time, so appends read no clock. The catalogue causes one call a second.
     fn observe_commits(&self) -> Option<Instant> {
         let (committed, last) = {
             let metrics = self.0.raft.metrics();

@@ -39,8 +39,11 @@ const ADMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the first founder waits for seeds that neither reply nor refuse.
 const SEEDS_WAIT: Duration = Duration::from_secs(5);
+/// How long the first founder waits for the others, if the registrar lets it omit them. Each later founder
+/// waits this much longer.
+const FOUNDERS_WAIT: Duration = Duration::from_secs(4);
 
-/// The first founder's next step, based on the other nodes' replies.
+/// A founder's next step, based on the other nodes' replies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum NextStep {
     /// All logs are empty, so initialize the group with these voters.
@@ -66,6 +69,21 @@ fn next_step(
         false => NextStep::Wait(
             founders.iter().filter(|name| !logs.contains_key(*name)).cloned().collect(),
         ),
+    }
+}
+
+/// As [`next_step`], for the founder `me` that has waited long enough. It omits the founders that have not
+/// replied. It also omits those before it, so that the first voter is always the node that initializes the group.
+fn step_with_majority(
+    me: &NodeName,
+    founders: &BTreeSet<NodeName>,
+    reported: &BTreeMap<NodeName, Option<Identity>>,
+) -> NextStep {
+    let has_replied = |name: &&NodeName| reported.get(*name).is_some_and(Option::is_some);
+    let present = BTreeSet::from_iter(founders.range(me.clone()..).filter(has_replied).cloned());
+    match present.contains(me) && present.len() * 2 > founders.len() {
+        true => next_step(&present, reported),
+        false => NextStep::Readmit,
     }
 }
 
@@ -166,14 +184,18 @@ impl Task {
                 tokio::time::sleep(BACKOFF.delay()).await;
             }
         }
+        let began = Instant::now();
         while !self.engine.is_admitted() && !self.engine.is_excluded() {
+            let may_omit = self.may_omit_founders(began.elapsed());
             let step = match &self.founders {
-                Some(founders) if begins && self.engine.is_new() => {
+                Some(founders) if (begins || may_omit) && self.engine.is_new() => {
                     let Some(raft) = self.owner.upgrade().map(Raft) else { return };
-                    next_step(
-                        founders,
-                        &raft.identify_all(&self.engine, founders, IDENTIFY_TIMEOUT).await,
-                    )
+                    let reported =
+                        raft.identify_all(&self.engine, founders, IDENTIFY_TIMEOUT).await;
+                    match may_omit {
+                        true => step_with_majority(self.engine.me(), founders, &reported),
+                        false => next_step(founders, &reported),
+                    }
                 }
                 _ => NextStep::Readmit,
             };
@@ -197,6 +219,14 @@ impl Task {
             }
             self.pause(backoff.advance_up_to(most)).await;
         }
+    }
+
+    fn may_omit_founders(&self, waited: Duration) -> bool {
+        let until_me = self.founders.iter().flatten().filter(|it| *it <= self.engine.me());
+        waited >= until_me.map(|_| FOUNDERS_WAIT).sum::<Duration>()
+            && self.owner.upgrade().is_some_and(|inner| {
+                inner.registrar.get().is_some_and(|it| it.may_omit_founders(&self.group))
+            })
     }
 
     /// Initializes the group once the catalogue has recorded `logs`.
@@ -355,6 +385,16 @@ mod tests {
         // The founder that did not reply may hold the only remaining log.
         let two = reported(&[("a", blank(1)), ("b", blank(2)), ("c", None)]);
         assert_eq!(next_step(&founders(), &two), NextStep::Wait(BTreeSet::from([name("c")])));
+    }
+
+    #[test]
+    fn only_the_first_of_a_majority_of_empty_logs_omits_the_other_founders() {
+        let step = |me, logs: &[_]| step_with_majority(&name(me), &founders(), &reported(logs));
+        let two = [("a", None), ("b", Some((2, true))), ("c", Some((3, true)))];
+        assert_eq!(step("b", &two), NextStep::Initialize([(name("b"), 2), (name("c"), 3)].into()));
+        assert_eq!(step("c", &two), NextStep::Readmit);
+        assert_eq!(step("b", &two[..2]), NextStep::Readmit);
+        assert_eq!(step("b", &[("a", Some((1, false))), two[1], two[2]]), NextStep::Readmit);
     }
 
     #[test]

@@ -37,6 +37,9 @@ impl Raft {
     /// Whether this node's disk accepts entries, and has space for another segment of the log.
     #[must_use]
     pub fn has_disk_space(&self) -> bool {
+        if self.0.registrar.get().is_some_and(|it| it.disk_hangs()) {
+            return false;
+        }
         let health = self.0.log.lock().as_ref().map(SharedLog::health);
         // Some file systems report no size at all.
         let space = self.0.disk.space(&self.0.config.dir).filter(|(_, total)| *total > 0);

@@ -40,6 +40,17 @@ pub trait Registrar: Send + Sync + 'static {
         logs: &BTreeMap<NodeName, u64>,
     ) -> BoxFuture<'static, bool>;
 
+    /// Whether a majority of the founders may found `group` without the others. `record_founding` must
+    /// then accept the logs of only one founder.
+    fn may_omit_founders(&self, _group: &str) -> bool {
+        false
+    }
+
+    /// Whether a write to this node's disk has been waiting for seconds.
+    fn disk_hangs(&self) -> bool {
+        false
+    }
+
     /// Notifies the other nodes that this node is about to recover a group.
     fn before_recovery(&self) -> BoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))

@@ -17,7 +17,7 @@ use std::{
 use bytes::Bytes;
 use purlin_consensus::{Hosted, Machine, Raft, hosted::Request, node::Registrar};
 use purlin_core::NodeName;
-use purlin_host::{Alarm, BoxFuture};
+use purlin_host::{Alarm, BoxFuture, GroupMembers};
 
 use super::{
     ANNOUNCED_KEY, Catalogue, Inner, MAIN, RECOVERED_KEY, VERSION_KEY, Wanted, Write,
@@ -29,7 +29,7 @@ use super::{
 };
 use crate::{
     Coordination,
-    client::KvError,
+    client::{FOUNDERS_PREFIX, KvError},
     machine::{Command, Txn, advance::Advance, shard::Control},
 };
 
@@ -70,6 +70,15 @@ impl Registrar for Hooks {
                 false
             })
         })
+    }
+
+    fn may_omit_founders(&self, group: &str) -> bool {
+        self.0.upgrade().is_some_and(|inner| Catalogue(inner).may_omit_founders(group))
+    }
+
+    fn disk_hangs(&self) -> bool {
+        let data = self.0.upgrade().and_then(|inner| inner.data.upgrade());
+        data.is_some_and(|data| data.hang_alarm().is_some())
     }
 
     fn before_recovery(&self) -> BoxFuture<'static, ()> {
@@ -164,6 +173,20 @@ impl Catalogue {
         }
     }
 
+    /// Only a group that follows `main` gets the omitted voters later. It must have been created while this node
+    /// ran, because release 0.1.2 wrote no records: an omitted founder could have the last log of an older group.
+    fn may_omit_founders(&self, group: &str) -> bool {
+        let is_new = || {
+            let founders = self.kv().get_stale(&format!("{FOUNDERS_PREFIX}{group}")).ok()?.entry?;
+            Some(founders.modified > *self.0.first_revision.get()?)
+        };
+        self.owner(group) == Some(GroupMembers::Main)
+            && match self.copy().groups.get(group) {
+                Some(record) => record.first_voter() == Some(&self.0.me),
+                None => is_new() == Some(true),
+            }
+    }
+
     async fn record_founding(
         &self,
         group: &str,
@@ -181,9 +204,11 @@ impl Catalogue {
                 return Ok(false);
             };
             // If a majority of the recorded logs is still blank, the group has committed nothing.
-            if !known.is_foreign(&history)
-                && !known.has_majority(|name, log| logs.get(name) == Some(&log))
-            {
+            let is_blank = known.has_majority(|name, log| logs.get(name) == Some(&log));
+            // Another founder may be about to initialize the group with the recorded logs.
+            let has_rival = self.owner(group) == Some(GroupMembers::Main)
+                && known.first_voter() != Some(&self.0.me);
+            if !known.is_foreign(&history) && (!is_blank || has_rival) {
                 return Ok(false);
             }
         }

@@ -95,6 +95,7 @@ impl Catalogue {
             true => self.kv().get_stale(VERSION_KEY)?,
             false => self.kv().get(VERSION_KEY).await?,
         };
+        self.0.first_revision.get_or_init(|| version.revision);
         // `main` has answered, so it is not lost, even if this node gets no log of it.
         self.0.has_refused_main.fetch_and(may_be_stale, Ordering::Relaxed);
         let _turn = self.0.refreshing.lock().await;

@@ -73,6 +73,11 @@ impl Record {
         self.history != 0 && !history.is_empty() && !history.contains(&self.history)
     }
 
+    /// In a group without entries, this is the only node that initializes it.
+    pub(super) fn first_voter(&self) -> Option<&NodeName> {
+        self.voters.keys().next()
+    }
+
     pub(super) fn lists(&self, node: &NodeName) -> bool {
         self.voters.contains_key(node) || self.learners.contains(node)
     }

@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 use super::{
     Catalogue, MAIN, Survey, Wanted,
     majority::newest,
+    record::Record,
     survey::{Failures, RecoveryParts},
 };
 
@@ -144,7 +145,12 @@ impl Survey {
             replicas.get(node).is_some_and(|it| it.log == *log && !it.is_excluded)
                 && !damaged.contains(*node)
         };
-        let can_elect = sets.iter().all(|set| set.iter().filter(exists).count() * 2 > set.len());
+        // Blank logs list no voters, so they elect no leader until their first voter has initialized the group.
+        let lacks_founder = replicas.values().all(|it| it.is_open && it.last.is_none())
+            && self.stalled_founders(group, replicas).is_some()
+            && record.and_then(Record::first_voter).is_some_and(|it| !self.has_reply(it));
+        let can_elect = !lacks_founder
+            && sets.iter().all(|set| set.iter().filter(exists).count() * 2 > set.len());
         let is_recorded = |node: &NodeName, it: &Replica| {
             record.is_some_and(|record| {
                 record.voters.get(node) == Some(&it.log)

@@ -137,8 +137,7 @@ impl Catalogue {
         }
         let mut replicas = raft.stored_replicas(&groups);
         // A voter without disk space stops as soon as its reserved space is used, and a damaged one at its next bad page.
-        let hangs = self.0.data.upgrade().is_some_and(|data| data.hang_alarm().is_some());
-        let can_write = !hangs && raft.has_disk_space();
+        let can_write = raft.has_disk_space();
         for (group, replica) in &mut replicas {
             replica.votes &= can_write && !replica.is_damaged && !raft.lacks_space(group);
         }

@@ -243,3 +243,11 @@ fn a_recovery_waits_for_the_unopened_copy_of_a_learner() {
     survey.records.insert("g".to_owned(), Record::decode("1 0 0 0 n1=1 n2=2 n3=3 n4").unwrap());
     assert_eq!(survey.recovery()[0].remedy, Remedy::Unopened(node(4)));
 }
+
+#[test]
+fn a_recorded_group_whose_first_voter_was_lost_before_it_formed_starts_empty() {
+    let founder = |log| (log, Replica { log, founders: nodes(&[1, 2, 3]), ..blank() });
+    let remedy = |logs: [u64; 2]| Some(survey(logs.map(founder).into()).recovery().pop()?.remedy);
+    assert_eq!(remedy([2, 3]), Some(Remedy::Empty(node(2))));
+    assert_eq!(remedy([1, 2]), None);
+}

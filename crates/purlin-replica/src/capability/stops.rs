@@ -10,6 +10,7 @@ use purlin_cluster::{MemberCallError, MembersRpc, State};
 use purlin_core::NodeName;
 use purlin_host::{BoxError, Host};
 use purlin_net::rpc::{CallError, Method};
+use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::{
@@ -24,8 +25,28 @@ const NEED: Method<NodeName, Reply> = Method::new(METHOD);
 /// Above [`GREETED_WITHIN`], and below the time for an objection to a drain.
 const REPLY_WITHIN: Duration = Duration::from_secs(3);
 
-/// The receiver's reason against the stop, and the result of [`ReplicaSets::unsaved`] there.
-type Reply = (Option<String>, Option<String>);
+/// The receiver's reason against the stop, and whether it stores its changes.
+type Reply = (Option<String>, Storage);
+
+/// Whether a member stores the durable sets. The least value among the other members decides about a stop.
+#[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+enum Storage {
+    Works,
+    Fails(String),
+    /// The member has no data directory, or has not replied.
+    #[default]
+    Absent,
+}
+
+impl Storage {
+    fn of(host: &Host) -> Self {
+        match ReplicaSets::unsaved(host) {
+            Some(why) => Self::Fails(why),
+            None if host.data_dir().is_ok() => Self::Works,
+            None => Self::Absent,
+        }
+    }
+}
 
 pub(super) fn serve(host: &Host) -> Result<(), BoxError> {
     let (weak, Ok(rpc)) = (host.downgrade(), host.rpc()) else { return Ok(()) };
@@ -33,7 +54,7 @@ pub(super) fn serve(host: &Host) -> Result<(), BoxError> {
         let host = weak.upgrade();
         async move {
             let Some(host) = host else { return Ok(Reply::default()) };
-            Ok((own_reason(&host, &node).await, ReplicaSets::unsaved(&host)))
+            Ok((own_reason(&host, &node).await, Storage::of(&host)))
         }
     })?)
 }
@@ -50,13 +71,15 @@ impl ReplicaSets {
             own_reason(host, node),
             async { ask_stopping(host, rpc, Some(node).filter(|it| *it != me)?).await }
         );
-        let (reasons, mut unsaved): (Vec<_>, Vec<_>) =
+        let (reasons, mut storage): (Vec<_>, Vec<_>) =
             replies.into_iter().map(|(_, reply)| reply.unwrap_or_default()).unzip();
-        unsaved.extend((me != node).then(|| Self::unsaved(host)));
-        // `None` is the least, so one member that stores its changes is enough.
-        let unsaved = unsaved.into_iter().min().flatten();
-        let unsaved =
-            unsaved.map(|text| format!("{text}, and {node} may have the only stored copy"));
+        storage.extend((me != node).then(|| Storage::of(host)));
+        let unsaved = match storage.into_iter().min() {
+            Some(Storage::Fails(why)) => {
+                Some(format!("{why}, and {node} may have the only stored copy"))
+            }
+            _ => None,
+        };
         reasons.into_iter().chain([own, its]).flatten().min().or(unsaved)
     }
 }

@@ -229,7 +229,7 @@ fn set_main(world: &mut World, voters: &'static str, learners: &'static str) {
 }
 
 /// Returns the voters that the group with this prefix has half a minute later.
-fn later_voters(world: &mut World, prefix: &str) -> BTreeSet<NodeName> {
+pub(crate) fn later_voters(world: &mut World, prefix: &str) -> BTreeSet<NodeName> {
     let groups = world.run_for(secs(30)).unwrap().at("a", |node| node.raft().unwrap().statuses());
     groups.unwrap().into_iter().find(|it| it.name.starts_with(prefix)).unwrap().voters
 }

@@ -10,6 +10,7 @@ mod detectors;
 mod determinism;
 mod events;
 mod experiments;
+mod founders;
 mod full_disks;
 mod guards;
 mod history;

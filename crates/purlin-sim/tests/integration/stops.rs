@@ -170,6 +170,21 @@ fn a_node_is_needed_while_no_other_has_stored_the_replicated_data() {
 }
 
 #[test]
+fn a_member_that_does_not_reply_is_no_stored_copy_of_the_replicated_data() {
+    let need = async |node: Node| ReplicaSets::need(node.host(), &"a".parse().unwrap()).await;
+    let why = with_unsaved_write(&["b"]).crash("c").on("b", need).unwrap();
+    assert!(why.as_ref().is_some_and(|it| it.contains("only in memory")), "{why:?}");
+}
+
+#[test]
+fn a_node_whose_disk_hangs_is_no_candidate_for_a_vote() {
+    let mut world = with_spares(&["d"]);
+    world.slow_disk("d", secs(20)).run_for(secs(8)).unwrap();
+    let candidates = async |node: Node| node.raft().unwrap().eligible_for("main").await;
+    assert_eq!(world.on("a", candidates).unwrap(), names("a b c"));
+}
+
+#[test]
 fn a_wiped_seed_without_raft_is_ready_only_when_it_has_the_replicated_data() {
     let mut world = World::new(1);
     world.start_with("a", |node| node.set("cluster.seeds", "")).unwrap().start("b").unwrap();
