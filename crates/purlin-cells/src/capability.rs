@@ -23,7 +23,7 @@ use crate::{
     config,
     gateway::{GROUP, Gateway},
     methods::Methods,
-    wire::{self, INVOKE, MANAGE, MISSED, PING, Request, USE},
+    wire::{self, FAILED_LINKS, INVOKE, MANAGE, MISSED, PING, Request, USE},
 };
 
 /// The service id of the CRDTs that can be exported.
@@ -85,6 +85,7 @@ impl Capability for CellsCapability {
         (INVOKE.name(), Grant::Member),
         (MISSED.name(), Grant::Member),
         (PING.name(), Grant::Member),
+        (FAILED_LINKS.name(), Grant::Member),
     ];
     const AFTER: &[&str] =
         &[CoordinationCapability::NAME, FlagsCapability::NAME, EventsCapability::NAME];
@@ -136,7 +137,7 @@ impl Capability for CellsCapability {
             let started = Arc::new(Gateway::new(
                 host,
                 Arc::clone(&config),
-                (rpc.clone(), group, catalogue.clone()),
+                (rpc.clone(), raft.clone(), group, catalogue.clone()),
                 parts,
             ));
             catalogue.set_global(Arc::<Gateway>::downgrade(&started));
@@ -214,6 +215,10 @@ fn serve_requests(rpc: &MembersRpc, gateway: &Weak<Gateway>) -> Result<(), Serve
             }
         })?;
     }
+    let gateway = Weak::clone(gateway);
+    rpc.serve(FAILED_LINKS, move |_, ()| {
+        std::future::ready(Ok(gateway.upgrade().and_then(|it| it.failed_links())))
+    })?;
     rpc.serve(PING, async |_, ()| Ok(()))
 }
 

@@ -4,9 +4,10 @@
 //! all requests, runs the feeds and performs the cell's duties. The others only vote, so any can take over.
 //!
 //! - `federation`: the second transport, membership and Raft; `founding`: the global group starts only once
-//! - `view`: the copy of the directory, which is also the lease
+//! - `view`: the copy of the directory, which is also the lease; `takeover`: replaces an active gateway with failed links
 //! - `duties`: follows the directory; `requests`, `calls`: answer nodes and other gateways
 //! - `report`: status, alarms, facts and metrics; `stops`: whether this gateway may stop
+//! - `voters`: changes the voters of the global group
 
 mod calls;
 mod duties;
@@ -15,7 +16,9 @@ mod founding;
 mod report;
 mod requests;
 mod stops;
+mod takeover;
 mod view;
+mod voters;
 
 use std::{
     collections::BTreeMap,
@@ -26,7 +29,7 @@ use std::{
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use purlin_cluster::MembersRpc;
-use purlin_consensus::Group;
+use purlin_consensus::{Group, Raft};
 use purlin_coordination::catalogue::Catalogue;
 use purlin_core::{Clock, Rng};
 use purlin_host::WeakHost;
@@ -60,6 +63,8 @@ pub(crate) struct Gateway {
     clock: Arc<dyn Clock>,
     /// The members of this cell.
     pub(crate) local: MembersRpc,
+    /// The Raft service of this cell.
+    raft: Raft,
     group: Group<CellState>,
     catalogue: Catalogue,
     methods: Arc<Methods>,
@@ -77,7 +82,7 @@ impl Gateway {
     pub(crate) fn new(
         host: &purlin_host::Host,
         config: Arc<CellsSection>,
-        (local, group, catalogue): (MembersRpc, Group<CellState>, Catalogue),
+        (local, raft, group, catalogue): (MembersRpc, Raft, Group<CellState>, Catalogue),
         (shared, methods): (ReplicaSet, Arc<Methods>),
     ) -> Self {
         Self {
@@ -88,6 +93,7 @@ impl Gateway {
             rng: Mutex::new(host.fork_rng()),
             clock: Arc::clone(host.clock()),
             local,
+            raft,
             group,
             catalogue,
             methods,
@@ -104,26 +110,32 @@ impl Gateway {
         identity: (TlsIdentity, GossipKeys),
     ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let id = self.cell_id().await;
-            let federation = loop {
-                match Box::pin(Federation::start(&self, id, identity.clone())).await {
-                    Ok(federation) => break self.federation.get_or_init(|| federation),
-                    Err(error) => {
-                        self.note("gateway", format!("cannot join the federation: {error}"))
-                    }
-                }
-                sleep(WITHIN).await;
-            };
-            let role: BoxFuture<'_, ()> = Box::pin(self.follow_role());
-            let view: BoxFuture<'_, ()> = Box::pin(self.follow_directory());
-            futures_util::future::join4(
-                role,
-                view,
-                federation.watch(&self),
-                federation.digests.compare(),
-            )
-            .await;
+            tokio::join!(
+                Box::pin(self.join_and_serve(identity)),
+                self.yield_when_disconnected(),
+                self.yield_global_leadership()
+            );
         })
+    }
+
+    async fn join_and_serve(self: &Arc<Self>, identity: (TlsIdentity, GossipKeys)) {
+        let id = self.cell_id().await;
+        let federation = loop {
+            match Box::pin(Federation::start(self, id, identity.clone())).await {
+                Ok(federation) => break self.federation.get_or_init(|| federation),
+                Err(error) => self.note("gateway", format!("cannot join the federation: {error}")),
+            }
+            sleep(WITHIN).await;
+        };
+        let role: BoxFuture<'_, ()> = Box::pin(self.follow_role());
+        let view: BoxFuture<'_, ()> = Box::pin(self.follow_directory());
+        futures_util::future::join4(
+            role,
+            view,
+            federation.watch(self),
+            federation.digests.compare(),
+        )
+        .await;
     }
 
     /// Waits until the cell's group has chosen the cell's id.

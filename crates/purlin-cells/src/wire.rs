@@ -30,6 +30,8 @@ pub(crate) const INVOKE: CborMethod = Method::new("purlin-cells.invoke");
 pub(crate) const MISSED: Method<(String, u64), ()> = Method::new("purlin-cells.missed");
 /// Shows that a node runs a gateway.
 pub(crate) const PING: Method<(), ()> = Method::new("purlin-cells.ping");
+/// Returns `Gateway::failed_links` of a gateway of the same cell. Releases before 0.1.3 reject it.
+pub(crate) const FAILED_LINKS: Method<(), Option<usize>> = Method::new("purlin-cells.failed_links");
 
 /// The most bytes of a page after decompression.
 const UNPACKED_BYTES_MAX: usize = 64 << 20;

@@ -143,7 +143,8 @@ async fn unmovable_vote(
 }
 
 /// Lets the planner give the vote of `removed` in `group` to another node, if none could take it now. Without
-/// the autopilot, it does so only if the cluster has such a node, which may just have been slow.
+/// the autopilot, it does so only if the cluster has such a node, which may just have been slow. The gateways'
+/// group always grows again, because only the configured gateways open it.
 async fn restore_size_later(
     node: &ClusterHost,
     removed: &NodeName,
@@ -152,7 +153,8 @@ async fn restore_size_later(
 ) {
     let Some(catalogue) = node.service::<CoordinationCapability>().catalogue() else { return };
     let is_managed =
-        catalogue.autopilot().is_some_and(|it| group == MAIN || it.groups.contains(group));
+        catalogue.autopilot().is_some_and(|it| group == MAIN || it.groups.contains(group))
+            || catalogue.owner(group) == Some(GroupMembers::Operator);
     let view = node.cluster().view();
     let mut others = view.members.iter().filter(|it| it.state != State::Left).map(|it| it.name());
     let has_spare = (group == MAIN || catalogue.owner(group).is_none())

@@ -169,6 +169,15 @@ impl Federation {
         all.into_iter().filter(|it| !has_alive || it.state == State::Alive).cloned().collect()
     }
 
+    /// Lists the gateways that have stopped, or to which the link of this one has failed.
+    pub(super) fn missed_gateways(&self) -> BTreeSet<NodeName> {
+        let (view, transport) = (self.rpc.cluster().view(), self.rpc.transport());
+        let is_missed = |it: &&Member| {
+            !it.is_reachable() || transport.peer(&it.id).is_some_and(|peer| peer.is_down())
+        };
+        view.members.iter().filter(is_missed).map(|it| it.name().clone()).collect()
+    }
+
     /// Sends `request` to the active gateway of `cell`.
     pub(super) async fn ask(
         &self,
@@ -266,7 +275,7 @@ fn serve(gateway: &Arc<Gateway>, transport: &Transport, rpc: &Rpc) -> Result<(),
         let admitted = admitting.upgrade().map(|gateway| gateway.view.lock().admit(node));
         admitted.unwrap_or(Ok(())).map_err(|error| error.to_string())
     }));
-    let (voting, joined) = (serving.clone(), serving.clone());
+    let (voting, candidate, joined) = (serving.clone(), serving.clone(), serving.clone());
     rpc.serve(founding::JOINED, move |_, ()| {
         let gateway = joined.upgrade().ok_or_else(|| Rejection::here("the node has stopped"));
         std::future::ready(gateway.map(|it| it.has_joined()))
@@ -274,6 +283,10 @@ fn serve(gateway: &Arc<Gateway>, transport: &Transport, rpc: &Rpc) -> Result<(),
     rpc.serve(super::stops::VOTE, move |_, ()| {
         let gateway = voting.upgrade().ok_or_else(|| Rejection::here("the node has stopped"));
         async move { Ok(gateway?.vote().await) }
+    })?;
+    rpc.serve(super::voters::CANDIDATE, move |_, ()| {
+        let gateway = candidate.upgrade().ok_or_else(|| Rejection::here("the node has stopped"));
+        async move { Ok(gateway?.missed_as_voter().await) }
     })?;
     Ok(rpc.serve(REMOTE, move |context, body: Bytes| {
         let gateway = serving.upgrade();

@@ -78,10 +78,7 @@ impl Gateway {
     }
 
     pub(super) fn is_confirmed(&self) -> bool {
-        self.view
-            .lock()
-            .confirmed_at
-            .is_some_and(|at| self.clock.continuous() - at < UNCONFIRMED_MAX)
+        self.has_read_within(UNCONFIRMED_MAX)
     }
 
     /// The voters of the global group. A gateway that is no voter has them from the directory.
@@ -131,12 +128,11 @@ impl Gateway {
         }
         let has_started = self.started.elapsed() >= STARTS_WITHIN;
         if has_started {
-            alarms.extend(
-                self.gateway_problems()
-                    .await
-                    .into_iter()
-                    .map(|it| Alarm::error("gateway", it).cluster_wide(None)),
-            );
+            let (problems, disconnection) =
+                tokio::join!(self.gateway_problems(), self.disconnection_alarm());
+            let problems =
+                problems.into_iter().map(|it| Alarm::error("gateway", it).cluster_wide(None));
+            alarms.extend(problems.chain(disconnection));
         }
         let Some(feeds) = self.active() else { return alarms };
         if has_started && !self.is_confirmed() {

@@ -5,7 +5,6 @@ use std::{ops::Bound, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use minicbor::bytes::ByteVec;
-use purlin_coordination::catalogue::GLOBAL;
 use purlin_core::{NodeName, Outcome};
 use purlin_net::RpcContext;
 use tokio::time::{Instant, timeout_at};
@@ -323,9 +322,7 @@ impl Gateway {
                 "the gateway {absent} is not alive: see `purlin cells ls`"
             )));
         }
-        let learners = std::collections::BTreeSet::new();
-        let changed =
-            federation.raft.set_members(GLOBAL, &voters, &learners, deadline - Instant::now());
+        let changed = self.change_voters(&voters, deadline - Instant::now());
         changed.await.map_err(|error| match error.advice() {
             purlin_core::Advice::GiveUp if error.outcome() == Outcome::NotDone => {
                 CellError::Invalid(error.to_string())

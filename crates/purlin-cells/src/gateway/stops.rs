@@ -35,6 +35,13 @@ impl Gateway {
         self.federation().ok()?.raft.stored_replicas(&[GLOBAL.to_owned()]).remove(GLOBAL)
     }
 
+    /// As [`Gateway::global_replica`]. A log on a full or hanging disk does not vote, as in the groups of the cell.
+    fn reliable_replica(&self) -> Option<Replica> {
+        let mut replica = self.global_replica()?;
+        replica.votes &= self.raft.has_disk_space() && !replica.is_damaged;
+        Some(replica)
+    }
+
     /// Whether the directory or this gateway's log lists it as a voter. A log that is catching up lists former voters.
     fn is_listed(&self) -> bool {
         gateway_name(&self.config.name, self.group.node().as_str()).is_ok_and(|me| {
@@ -57,13 +64,13 @@ impl Gateway {
     pub(super) async fn vote(&self) -> (Option<Replica>, bool) {
         let marks = self.catalogue.known_marks(HOLDS_WITHIN).await;
         let is_held = marks.contains_key(&(self.group.node().clone(), Mark::Stop));
-        (self.global_replica(), is_held || self.catalogue.will_drain())
+        (self.reliable_replica(), is_held || self.catalogue.will_drain())
     }
 
     /// Returns the federation's name for `node` of this cell, the global group, and the other voters that are
     /// about to stop. `None` unless `node` is a voter.
     async fn survey(&self, node: &NodeName) -> Option<(NodeName, Majority, BTreeSet<NodeName>)> {
-        let (federation, mut own) = (self.federation().ok()?, self.global_replica());
+        let (federation, mut own) = (self.federation().ok()?, self.reliable_replica());
         let (view, mut others) = (federation.rpc.cluster().view(), self.voters());
         let (me, voter) =
             (view.me.name.clone(), gateway_name(&self.config.name, node.as_str()).ok()?);
@@ -120,13 +127,14 @@ impl Gateway {
         blank.len() * 2 >= voters.len() && listed.all(|(voter, ..)| voters.contains(voter))
     }
 
-    /// Objects if the global group has a majority only with this gateway. A sole voter may drain.
+    /// Objects if the global group has a majority only with this gateway, or if no other can take over. A sole voter may drain.
     #[purlin_macros::compiled_once]
     pub(crate) async fn may_drain(&self) -> Result<(), Objection> {
-        let need = self.survey(self.group.node()).await.filter(|_| self.voters().len() > 1);
+        let (survey, links) = tokio::join!(self.survey(self.group.node()), self.lacks_successor());
+        let need = survey.filter(|_| self.voters().len() > 1);
         let need = need.filter(|(me, global, stopping)| global.is_lost_without(me, stopping));
         match need.and_then(|(me, global, stopping)| global.needs(&me, &stopping)) {
-            None => Ok(()),
+            None => links.map_or(Ok(()), |why| Err(Objection::new("needs_gateway", why))),
             Some(why) => Err(Objection::new(
                 "global_majority",
                 format!("no tenant of any cell could be served: {why}"),
@@ -138,6 +146,11 @@ impl Gateway {
 impl GlobalGroup for Gateway {
     fn need<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Option<String>> {
         Box::pin(async move {
+            if node == self.group.node()
+                && let Some(why) = self.lacks_successor().await
+            {
+                return Some(why);
+            }
             let (voter, global, stopping) = self.survey(node).await?;
             // A voter that this gateway cannot reach may be what gives the other cells their majority.
             let is_unknown = node != self.group.node() && global.tolerates(&stopping).is_none();
@@ -216,15 +229,19 @@ impl GlobalGroup for Gateway {
                 node_of(gateway, &self.config.name)
                     .is_some_and(|it| marks.keys().all(|(marked, _)| *marked != it))
             };
-            let successor =
-                gateways.iter().find(|it| !voters.contains(it.name()) && stays(it.name()));
-            voters.insert(successor.ok_or_else(refused)?.name().clone());
+            let successors = gateways.iter().map(|it| it.name().clone());
+            let successors =
+                Vec::from_iter(successors.filter(|it| !voters.contains(it) && stays(it)));
             voters.remove(&name);
-            federation
-                .raft
-                .set_members(GLOBAL, &voters, &BTreeSet::new(), CHANGE_WITHIN)
-                .await
-                .map(|()| true)
+            let mut refusal = refused();
+            for successor in successors {
+                match self.change_voters(&(&voters | &[successor].into()), CHANGE_WITHIN).await {
+                    // The leader may not reach this successor.
+                    Err(error @ ManageError::Refused(_)) => refusal = error,
+                    result => return result.map(|()| true),
+                }
+            }
+            Err(refusal)
         })
     }
 }

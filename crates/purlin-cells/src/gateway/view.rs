@@ -136,11 +136,15 @@ impl Gateway {
     /// Fails if the global group was founded again. A second founding takes seconds, so a recent read of
     /// the directory is enough.
     pub(super) async fn check_founding(&self, within: Duration) -> Result<(), CellError> {
-        let confirmed_at = self.view.lock().confirmed_at;
-        match confirmed_at.is_some_and(|at| self.clock.continuous() - at < 4 * READ_EVERY) {
+        match self.has_read_within(4 * READ_EVERY) {
             true => Ok(()),
             false => self.read_directory(within).await,
         }
+    }
+
+    /// Whether the last successful read of the directory began less than `age` ago.
+    pub(super) fn has_read_within(&self, age: Duration) -> bool {
+        self.view.lock().confirmed_at.is_some_and(|at| self.clock.continuous() - at < age)
     }
 
     fn adopt(&self, pages: Vec<Changes>, started: Instant, cell_id: u64) -> Result<(), CellError> {

@@ -98,3 +98,17 @@ fn a_hold_in_one_cell_keeps_the_global_voters_of_the_others_running() {
     }
     user.wait_for_output("--cluster us safe-to-stop n5", "safe to stop");
 }
+
+#[test]
+fn a_removed_gateway_that_returns_with_a_new_disk_gets_the_tenants_of_its_cell_again() {
+    let user = Sandbox::new();
+    let (ports, dir) = (free_ports(12), user.path("up"));
+    let ports = format!("--http-port {} --cluster-port {}", ports.0, ports.1);
+    let _up = user.spawn(&format!("up --cells 2 --nodes 3 {ports} --data {}", dir.display()));
+    user.wait_for_output("--cluster eu cells ls", "led by");
+    user.wait_for_output("--cluster eu safe-to-stop n3", "safe to stop");
+    user.expect_exit(0, "--cluster eu drain n3 --remove");
+    std::fs::remove_dir_all(dir.join("eu/n3/data")).unwrap();
+    let _node = user.spawn(&format!("node --data {}", dir.join("eu/n3").display()));
+    user.wait_for_output("--cluster eu --node n3 raft members purlin.cells", "n3");
+}

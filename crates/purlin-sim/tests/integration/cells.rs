@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use purlin::{
     Node, NodeBuilder,
     cells::{CellError, Direction, Export, Route},
-    coordination::catalogue::Autopilot,
+    coordination::catalogue::{Autopilot, Mark},
     core::Outcome,
     events::{NewEvent, Query},
     net::Method,
@@ -432,6 +432,113 @@ fn the_removal_of_a_gateway_gives_its_global_vote_to_another_of_its_cell() {
     world.on("a2", retire).unwrap().unwrap();
     world.crash("c1").run_for(secs(20)).unwrap();
     on(&mut world, "b1", async |node| node.cells().set_home("t", "b").await);
+}
+
+#[test]
+fn a_removal_finds_the_global_vote_that_the_previous_removal_has_just_moved() {
+    let mut world = federation(&["a1", "a2", "a3"]);
+    let retire_both = async |node: Node| {
+        let global = catalogue(&node).global().unwrap();
+        global.retire(&"a1".parse().unwrap()).await.unwrap();
+        global.retire(&"a2".parse().unwrap()).await.unwrap()
+    };
+    assert!(world.run_for(secs(5)).unwrap().on("a3", retire_both).unwrap());
+}
+
+#[test]
+fn a_global_voter_whose_disk_is_almost_full_does_not_count_for_a_stop() {
+    let mut world = federation(&["a1"]);
+    let need = async |node: Node| catalogue(&node).global().unwrap().need(&node.id().name).await;
+    assert_eq!(world.run_for(secs(5)).unwrap().on("a1", need).unwrap(), None);
+    world.disk("c1").limit(world.disk("c1").bytes() + (1 << 20));
+    assert!(world.on("a1", need).unwrap().is_some());
+}
+
+#[test]
+fn another_gateway_takes_over_if_the_active_one_reaches_no_other_cell() {
+    let mut world = federation(&["a1", "a2", "a3"]);
+    on(&mut world, "a1", async |node| node.cells().set_home("t", "a").await);
+    let active = on(&mut world, "a1", async |node| node.cells().status().await).gateway;
+    world.run_for(secs(5)).unwrap().partition([&active], ["b1", "c1"]).run_for(secs(20)).unwrap();
+    on(&mut world, &active, async |node| node.cells().tenant("t").put("k", "1").await);
+    assert!(alarms(&mut world, &active).contains("does not reach the global group, although"));
+}
+
+#[test]
+fn another_gateway_takes_over_if_the_active_one_misses_a_cell_without_a_global_vote() {
+    let mut world = federation(&["a1", "a2", "a3"]);
+    world.start_cell("d", &["d1"], VOTERS, configure).unwrap().run_for(secs(15)).unwrap();
+    on(&mut world, "a1", async |node| node.cells().set_home("t", "d").await);
+    let active = on(&mut world, "a1", async |node| node.cells().status().await).gateway;
+    world.partition([&active], ["d1"]).run_for(secs(15)).unwrap();
+    on(&mut world, &active, async |node| node.cells().tenant("t").put("k", "1").await);
+}
+
+#[test]
+fn a_removal_gives_the_global_vote_to_a_gateway_that_the_other_voters_reach() {
+    let mut world = federation(&["a1", "a2", "a3"]);
+    world.run_for(secs(5)).unwrap().crash("a1").partition(["a2"], ["b1", "c1"]);
+    let retire =
+        async |node: Node| catalogue(&node).global().unwrap().retire(&"a1".parse().unwrap()).await;
+    assert!(world.run_for(secs(10)).unwrap().on("a3", retire).unwrap().unwrap());
+}
+
+#[test]
+fn the_only_gateway_that_reaches_other_cells_may_not_stop() {
+    let mut world = federation(&["a1", "a2", "a3"]);
+    let is_needed = async |node: Node| {
+        let need = catalogue(&node).global().unwrap().need(&node.id().name).await;
+        (need.is_some(), node.host().objections().await.iter().any(|it| it.code == "needs_gateway"))
+    };
+    world.partition(["a1"], ["b1", "c1"]).run_for(secs(15)).unwrap();
+    assert_eq!(world.on("a3", is_needed).unwrap(), (false, false));
+    world.partition(["a2"], ["b1", "c1"]).run_for(secs(15)).unwrap();
+    assert_eq!(world.on("a3", is_needed).unwrap(), (true, true));
+}
+
+/// Returns the refusal to give the global vote of a1 to a2.
+fn refused_vote_for_a2(world: &mut World) -> String {
+    let set = async |node: Node| {
+        node.cells().set_voters(&["a--a2", "b--b1", "c--c1"].map(String::from)).await
+    };
+    world.run_for(secs(15)).unwrap().on("a1", set).unwrap().unwrap_err().to_string()
+}
+
+#[test]
+fn a_change_of_the_global_voters_is_refused_if_the_reserved_stops_would_end_its_majority() {
+    let mut world = federation(&["a1", "a2", "a3"]);
+    let hold =
+        async |node: Node| catalogue(&node).mark(&node.id().name, Mark::Stop, secs(600)).await;
+    ["a2", "b1"].into_iter().for_each(|host| world.on(host, hold).unwrap().unwrap());
+    let why = refused_vote_for_a2(&mut world);
+    assert!(why.contains("no majority") && why.contains("a--a2, b--b1"), "{why}");
+}
+
+#[test]
+fn a_gateway_that_does_not_reach_another_voter_gets_no_global_vote() {
+    let mut world = federation(&["a1", "a2", "a3"]);
+    let why = refused_vote_for_a2(world.run_for(secs(5)).unwrap().partition(["a2"], ["c1"]));
+    assert!(why.contains("does not reach c--c1"), "{why}");
+}
+
+#[test]
+fn each_cell_serves_its_tenants_while_the_link_between_two_regions_is_down() {
+    let mut world = federation(&["a1"]);
+    for host in HOSTS {
+        on(&mut world, host, async move |node| node.cells().set_home(host, &host[..1]).await);
+    }
+    for (one, other) in [("a1", "b1"), ("a1", "c1"), ("b1", "c1")] {
+        world
+            .heal()
+            .run_for(secs(10))
+            .unwrap()
+            .partition([one], [other])
+            .run_for(secs(10))
+            .unwrap();
+        for host in HOSTS {
+            on(&mut world, host, async move |node| node.cells().tenant(host).put("k", "1").await);
+        }
+    }
 }
 
 #[test]

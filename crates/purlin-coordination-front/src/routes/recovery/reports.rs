@@ -167,6 +167,13 @@ fn describe<'a>(step: &'a Step, survey: &Survey) -> (&'static str, Option<&'a No
             );
             ("empty", Some(node), text)
         }
+        Remedy::Empty(node) if step.group == TENANTS => {
+            let text = format!(
+                "no copy survives: it starts EMPTY on {node}, as a new cell; in another cell, run `purlin cells failover` \
+                 for its tenants, and then `purlin cells forget`"
+            );
+            ("empty", Some(node), text)
+        }
         Remedy::Empty(node) => {
             ("empty", Some(node), format!("no copy survives: it starts EMPTY on {node}"))
         }
