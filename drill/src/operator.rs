@@ -114,7 +114,7 @@ impl Drill {
             may_have_left |= result.as_ref().is_err_and(|text| text.contains("exit code 3"));
             // A node that has restarted does not list the members that left before.
             ok_if(result, "already").or_else(|text| match may_have_left {
-                true => ok_if(Err(text), "no member is called"),
+                true => ok_if::<()>(Err(text), "no member is called"),
                 false => Err(text),
             })
         };
@@ -144,7 +144,10 @@ impl Drill {
             .await?;
         if rng.chance(0.5) {
             let line = format!("drain {old} --remove");
-            let remove = async || self.purlin(self.other_than(old), &line).await;
+            // A fault during the drain makes it exit 3. The machine is then discarded like a lost one.
+            let remove = async || {
+                ok_if(self.purlin(self.other_than(old), &line).await, "no longer a member")
+            };
             self.until_ok("the removal", async || ok_if(remove().await, "already")).await?;
         }
         self.discard(old).await?;

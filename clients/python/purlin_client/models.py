@@ -2796,6 +2796,8 @@ class QueuesReport(TypedDict):
     """The queues, in order of name."""
     #: The queues.
     queues: List[QueueView]
+    #: `replicated`, `embedded` or `postgres`. Absent before 0.1.3.
+    store: NotRequired[str | None]
 
 
 class RaftEndRequest(TypedDict):

@@ -2877,6 +2877,8 @@ export interface QueueView {
 export interface QueuesReport {
   /** The queues. */
   queues: Array<QueueView>;
+  /** `replicated`, `embedded` or `postgres`. Absent before 0.1.3. */
+  store?: string | null;
 }
 
 /** Body of `POST /v1/raft/end`, which deletes a group permanently. */

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use purlin_api::cluster;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use purlin_api::{cluster, jobs, tables};
 use purlin_client::{Request, sockets};
 use purlin_command::{
     Client, CommandResult, Failure, Output,
@@ -21,6 +22,11 @@ use crate::{
 const FORCE_ADVICE: &str = "(force=true)";
 /// The error code with which a node refuses a drain because a Raft group needs its vote.
 const NEEDS_MAJORITY: &str = "needs_majority";
+const EMBEDDED: &str = "embedded";
+/// The failures of a relayed request that has not reached its member.
+const NOT_REACHED: [&str; 3] = ["member_unreachable", "no_member", "unreachable"];
+/// The timeout of each read before a drain.
+const REPLY_WITHIN: Duration = Duration::from_secs(3);
 /// How often the member list is polled to see whether the node has left.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Extra time after the drain deadline for the other members to learn that the node has left.
@@ -65,28 +71,26 @@ pub(crate) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output
     let address = target.http_addr.as_deref().ok_or_else(|| {
         Failure::NotDone(format!("{name} advertises no HTTP address: drain it by sending SIGTERM"))
     })?;
-    if !args.force {
-        check_not_cut_off(client, &members, &name).await?;
-    }
-    let drained = match args.remove {
+    let witness =
+        if args.force || target.draining { None } else { find_witness(client, &name).await? };
+    let mut drained = match args.remove {
         true => remove(client, &members, target, address, args, output).await?,
         false => drain_member(client, target, address, args, output).await?,
     };
-    if output.is_json() {
-        return output.json(&drained);
+    // A node that is cut off during its drain lists itself as left, although no other node has its last writes.
+    if let Some(witness) = witness.filter(|_| drained.state == "left")
+        && let Ok(state) = wait_until_left_or_down(&witness, target, Instant::now(), MARGIN).await
+    {
+        drained.state = state;
     }
-    if args.no_wait {
+    if output.is_json() {
+        output.json(&drained)?;
+    }
+    check_finished(&drained)?;
+    if args.no_wait || output.is_json() {
         return Ok(());
     }
-    let DrainResult { state, took_ms, process_ended, .. } = drained;
-    if state != "left" {
-        let text = format!("{name} is {state}: it stopped before its drain was finished");
-        if args.remove {
-            output.note(&text);
-            return output.line(&format!("{name} is no longer a member"));
-        }
-        return Err(Failure::NotDone(text));
-    }
+    let DrainResult { took_ms, process_ended, .. } = drained;
     output.line(&format!("{name} has left after {took_ms} ms"))?;
     if !process_ended {
         output.note("its process still runs and holds its ports");
@@ -99,6 +103,19 @@ pub(crate) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output
     Ok(())
 }
 
+/// Fails if the node has not handed its data off, so that a script does not delete its disk.
+fn check_finished(drained: &DrainResult<'_>) -> CommandResult {
+    let name = drained.node;
+    let text = format!(
+        "{name} is down: it stopped before its drain was finished, or was cut off; keep its data directory"
+    );
+    match (drained.state.as_str(), &drained.voters) {
+        ("down", None) => Err(Failure::NotDone(text)),
+        ("down", Some(_)) => Err(Failure::Unknown(format!("{text}; {name} is no longer a member"))),
+        _ => Ok(()),
+    }
+}
+
 async fn target_name(client: &Client, args: &DrainArgs) -> Result<String, Failure> {
     match args.member.as_ref().or_else(|| client.endpoints()[0].member.as_ref()) {
         Some(name) => Ok(name.clone()),
@@ -109,16 +126,29 @@ async fn target_name(client: &Client, args: &DrainArgs) -> Result<String, Failur
     }
 }
 
-/// A node that is cut off takes itself for the last running member, which may drain. Another node shows that it is not.
-async fn check_not_cut_off(client: &Client, members: &Members, name: &str) -> Result<(), Failure> {
-    if members.count("alive") == 1
-        && let Some(other) = client.given_node(|found| found != name).await
-        && let Some(risk) = Members::cut_off_risk(&other, name).await
-    {
-        let text = format!("{risk}; to drain it anyway, pass --force");
+/// Returns another given node that reaches `name`. Refuses if other given nodes run, and none reaches it. The node
+/// itself cannot tell a partition from the failure of all others, and the last running member may always drain.
+async fn find_witness(client: &Client, name: &str) -> Result<Option<Client>, Failure> {
+    let report =
+        async |node: Client| node.call_within(cluster::GetNode::new(), (), REPLY_WITHIN).await;
+    let check = async |other: Client| {
+        report(other.clone()).await.ok().filter(|it| it.name != name && it.state == "running")?;
+        let relayed = report(other.on(Some(name))).await;
+        Some((other, relayed.is_err_and(|it| NOT_REACHED.contains(&it.word()))))
+    };
+    let (mut checks, mut is_missed) =
+        (FuturesUnordered::from_iter(client.given_nodes().map(check)), false);
+    while let Some(result) = checks.next().await {
+        match result {
+            Some((witness, false)) => return Ok(Some(witness)),
+            result => is_missed |= result.is_some(),
+        }
+    }
+    if is_missed && client.given_node(|found| found == name).await.is_some() {
+        let text = format!("{}; to drain it anyway, pass --force", Members::cut_off_text(name));
         return Err(Failure::Refused { code: "needs_replica".to_owned(), text });
     }
-    Ok(())
+    Ok(None)
 }
 
 /// Gives the votes of `target` to other nodes, drains it, and removes it from the member lists.
@@ -136,18 +166,39 @@ async fn remove<'a>(
             "cannot remove {name}: another member must finish the removal; give its URL with --node"
         )));
     };
+    let node = client.at_member(name).await;
     if !args.force {
         // Check before the votes move. An older release refuses the parameter, and has no jobs.
-        let node = client.at_member(name).await;
         let checked = node.request(Request::to(cluster::Drain::new().dry_run(true), ())).await;
         let is_objection = |it: &Failure| can_force(it) && it.word() != NEEDS_MAJORITY;
         checked.err().filter(is_objection).map_or(Ok(()), Err)?;
+    }
+    let embedded = embedded_data(&node).await.join(" and ");
+    if !embedded.is_empty() {
+        output.note(&format!(
+            "{name} has the only copy of its embedded {embedded}, which no other node takes over: keep its data directory"
+        ));
     }
     let voters = forget::retire(&survivor, members, name, forget::Target::Running, output).await?;
     let drained = drain_member(&survivor, target, address, args, output).await;
     let drained = drained.map_err(|failure| forget::incomplete(name, &failure))?;
     forget::unlist(&survivor, name, output).await?;
     Ok(DrainResult { voters: Some(voters), ..drained })
+}
+
+/// Names the kinds of data that `node` has in embedded stores. Its build may lack either capability.
+async fn embedded_data(node: &Client) -> Vec<&'static str> {
+    let (tables, queues, jobs) = tokio::join!(
+        node.call_within(tables::List::new(), (), REPLY_WITHIN),
+        node.call_within(jobs::ListQueues::new(), (), REPLY_WITHIN),
+        node.call_within(jobs::List::new().limit(1), (), REPLY_WITHIN)
+    );
+    let has_tables = tables.is_ok_and(|it| {
+        it.store == EMBEDDED && !(it.tables.is_empty() && it.unavailable.is_empty())
+    });
+    let has_jobs = queues.is_ok_and(|it| it.store.as_deref() == Some(EMBEDDED))
+        && !jobs.is_ok_and(|it| it.jobs.is_empty());
+    has_tables.then_some("tables").into_iter().chain(has_jobs.then_some("jobs")).collect()
 }
 
 fn can_force(failure: &Failure) -> bool {
@@ -242,4 +293,26 @@ async fn wait_until_left_or_down(
         "{} was asked to drain but is still {last} after {timeout:?}",
         target.name
     )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removal_succeeds_only_if_its_node_has_left() {
+        let outcome = |state: &str| {
+            let (state, voters) = (state.to_owned(), Some(VotersByGroup::new()));
+            let drained = DrainResult {
+                node: "n1",
+                incarnation: 1,
+                state,
+                took_ms: 1,
+                process_ended: true,
+                voters,
+            };
+            check_finished(&drained).map_err(|it| it.outcome())
+        };
+        assert_eq!(["left", "down"].map(outcome), [Ok(()), Err("unknown")]);
+    }
 }

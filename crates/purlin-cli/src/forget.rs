@@ -42,6 +42,9 @@ pub(crate) async fn forget(
         );
         return Err(Failure::Refused { code: "not_down".to_owned(), text });
     }
+    if let Some(risk) = Members::cut_off_risk(client, name).await {
+        output.note(&risk);
+    }
     // A voter that has been down for long is no longer listed, but it still has its vote.
     let voters = retire(client, &members, name, Target::Down, output).await?;
     if member.is_none() && voters.is_empty() {

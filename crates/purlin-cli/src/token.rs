@@ -15,6 +15,7 @@ pub(crate) async fn token(
     command: &TokenCommand,
     output: &mut Output,
 ) -> CommandResult {
+    let client = &client.preferring_ready().await;
     match command {
         TokenCommand::Create(args) => create(client, args, output).await,
         TokenCommand::Ls { all } => list(client, *all, output).await,

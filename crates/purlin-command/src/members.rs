@@ -60,10 +60,16 @@ impl Members {
             return None;
         }
         client.given_node(|found| found == name).await?;
-        Some(format!(
+        Some(Self::cut_off_text(name))
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cut_off_text(name: &str) -> String {
+        format!(
             "{name} runs, but is cut off from other members, and may have the only copy of its writes to replicated \
              data: repair the network, or restart it with its disk"
-        ))
+        )
     }
 
     /// Returns [`Member::client`] of the member `name`.

@@ -77,8 +77,12 @@ enum ClusterCommand {
 async fn run_data(client: &Client, command: &DataCommand, output: &mut Output) -> CommandResult {
     match command {
         DataCommand::Kv(args) => kv::kv(client, args, output).await,
-        DataCommand::Lock(args) => holding::lock(client, args, output).await,
-        DataCommand::Elect(args) => holding::elect(client, args, output).await,
+        DataCommand::Lock(args) => {
+            holding::lock(&client.preferring_ready().await, args, output).await
+        }
+        DataCommand::Elect(args) => {
+            holding::elect(&client.preferring_ready().await, args, output).await
+        }
     }
 }
 

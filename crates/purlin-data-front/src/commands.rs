@@ -48,6 +48,7 @@ enum Command {
 }
 
 async fn run(client: &Client, command: &Command, output: &mut Output) -> CommandResult {
+    let client = &client.preferring_ready().await;
     match command {
         Command::Counter(command) => replicated::counter(client, command, output).await,
         Command::Set(command) => replicated::set(client, command, output).await,

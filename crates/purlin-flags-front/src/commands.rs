@@ -33,6 +33,8 @@ A gradual rollout:
 
 async fn run(client: &Client, command: &Command, output: &mut Output) -> CommandResult {
     match command {
-        Command::Flag(command) => flag::flag(client, command, output).await,
+        Command::Flag(command) => {
+            flag::flag(&client.preferring_ready().await, command, output).await
+        }
     }
 }

@@ -58,6 +58,6 @@ impl Drill {
 }
 
 /// Accepts a failure that says that the command has nothing left to do.
-pub(super) fn ok_if(result: Done<String>, phrase: &str) -> Done {
+pub(super) fn ok_if<T>(result: Done<T>, phrase: &str) -> Done {
     result.map(drop).or_else(|text| if text.contains(phrase) { Ok(()) } else { Err(text) })
 }

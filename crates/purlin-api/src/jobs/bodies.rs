@@ -41,6 +41,9 @@ pub struct JobLogs {
 pub struct QueuesReport {
     /// The queues.
     pub queues: Vec<QueueView>,
+    /// `replicated`, `embedded` or `postgres`. Absent before 0.1.3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store: Option<String>,
 }
 
 /// The kinds of jobs, in order of name.

@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 
 use crate::{
     catalogue::wait_for,
-    support::{Cluster, Sandbox, TIMEOUT, code_and_output},
+    support::{Background, Cluster, Sandbox, TIMEOUT, code_and_output},
 };
 
 /// Starts two clusters of one user. The register `name` identifies each.
@@ -90,13 +90,25 @@ fn a_write_goes_to_another_node_of_the_context_if_the_first_is_frozen() {
     cluster.signal(1, Signal::SIGCONT);
 }
 
-/// Runs `check` on a cluster whose node n1 is cut off.
-fn with_first_node_cut_off(check: impl FnOnce(&Cluster)) {
-    let cluster = Cluster::start_with(Sandbox::new(), 3, &["--allow-chaos"]);
+fn cut_off_first_node(cluster: &Cluster) -> Background {
     let plan = "steady_state = { probes = 'members', tolerate = '9m' }\n\
         [[fault]]\nkind = 'partition'\ntarget = 'n1'\nfor = '9m'";
     fs::write(cluster.sandbox.path("cut.toml"), plan).unwrap();
-    let _experiment = cluster.sandbox.spawn("--node n2 chaos run cut.toml --force");
+    cluster.sandbox.spawn("--node n2 chaos run cut.toml --force")
+}
+
+#[test]
+fn a_node_is_not_drained_before_it_has_noticed_that_it_is_cut_off() {
+    let cluster = Cluster::start_with(Sandbox::new(), 3, &["--allow-chaos"]);
+    let _experiment = cut_off_first_node(&cluster);
+    wait_for(&cluster, 1, "chaos show", 0, "(lease");
+    assert!(cluster.sandbox.expect_exit(1, "drain n1").contains("n1 runs, but is cut off"));
+}
+
+/// Runs `check` on a cluster whose node n1 is cut off.
+fn with_first_node_cut_off(check: impl FnOnce(&Cluster)) {
+    let cluster = Cluster::start_with(Sandbox::new(), 3, &["--allow-chaos"]);
+    let _experiment = cut_off_first_node(&cluster);
     cluster.wait_for_state(1, "n2", "down", TIMEOUT);
     cluster.wait_for_state(1, "n3", "down", TIMEOUT);
     cluster.wait_for_state(2, "n1", "down", TIMEOUT);
@@ -111,6 +123,7 @@ fn a_running_node_that_is_cut_off_is_neither_safe_to_stop_nor_drained() {
             let refusal = cluster.sandbox.expect_exit(1, line);
             assert!(refusal.contains("n1 runs, but is cut off"), "{line}: {refusal}");
         }
+        wait_for(cluster, 2, "forget n1", 0, "n1 runs, but is cut off");
     });
 }
 
@@ -119,6 +132,11 @@ fn writes_and_recoveries_go_to_another_node_of_the_context_if_the_first_is_cut_o
     with_first_node_cut_off(|cluster| {
         cluster.sandbox.expect_exit(0, "kv put a two");
         assert_eq!(cluster.sandbox.expect_exit(0, "recover"), "no group has lost its majority");
+        cluster.sandbox.expect_exit(0, "register put name value");
+        wait_for(cluster, 3, "register get name", 0, "value");
+        cluster.sandbox.expect_exit(0, "token create deploy");
+        wait_for(cluster, 3, "token ls", 0, "deploy");
+        cluster.sandbox.expect_exit(0, "lock nightly --wait 0s -- true");
         cluster.sandbox.expect_exit(0, "backup file");
         cluster.sandbox.expect_exit(0, "raft transfer main n3");
         let refusal = cluster.sandbox.expect_exit(1, "--node n1 raft members main --voters n1,n2");

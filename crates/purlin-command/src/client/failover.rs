@@ -2,12 +2,9 @@
 //!
 //! A program's client leaves such a node after its first failed request. A command often has only that request.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use futures_util::{
-    FutureExt as _,
-    future::{BoxFuture, select_ok},
-};
+use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesOrdered};
 use purlin_api::operate::{CheckLive, CheckReady};
 use purlin_client::{Error, NodeUrl, Outcome, Request, Response};
 use purlin_core::Advice;
@@ -17,6 +14,8 @@ use super::Client;
 
 /// It covers the wait for one frozen node, and a readiness check.
 const PROBE_WITHIN: Duration = Duration::from_secs(5);
+/// It covers the readiness check of a node that has just started.
+const READY_WITHIN: Duration = Duration::from_secs(3);
 /// The refusals of a node that misses a majority, or has left. Other refusals may concern a request that is meant for that node.
 const NO_MAJORITY: [&str; 6] = [
     "left",
@@ -55,17 +54,29 @@ impl Client {
         })
     }
 
-    /// Returns a client for the first node that responds. If that node is not ready and another is, it is for that other.
+    /// Returns a client that contacts a ready node first, if there is one. It is for requests that any node can serve,
+    /// and that a cut-off node would accept or refuse only late.
     #[doc(hidden)]
-    pub async fn preferring_ready(&self) -> Self {
+    #[must_use]
+    pub fn preferring_ready(&self) -> BoxFuture<'_, Self> {
+        Box::pin(async { self.reordered().await.unwrap_or_else(|| self.clone()) })
+    }
+
+    async fn reordered(&self) -> Option<Self> {
         let has_choice = self.endpoints.len() > 1 && self.endpoints[0].member.is_none();
-        let Some(api) = self.api.as_ref().ok().filter(|_| has_choice) else { return self.clone() };
-        let ready = match timeout(PROBE_WITHIN, api.send(Request::to(CheckReady::new(), ()))).await
-        {
-            Ok(Ok(response)) => Some(response.node),
-            _ => self.ready_node(api, None).await,
+        let api = self.api.as_ref().ok().filter(|_| has_choice)?;
+        // While the first node is ready, each command reads what the previous one wrote.
+        let first = timeout(PROBE_WITHIN, api.send(Request::to(CheckReady::new(), ()))).await;
+        let ready = match first {
+            Ok(Ok(response)) => response.node,
+            Ok(Err(Error::Unreachable { .. })) => return None,
+            Ok(Err(Error::Refused(problem))) => self.ready_node(api, Some(&problem.node)).await?,
+            _ => self.ready_node(api, None).await?,
         };
-        ready.map_or_else(|| self.clone(), |url| self.at(url.as_str()))
+        let mut endpoints = self.endpoints.clone();
+        endpoints.sort_by_key(|it| !it.url.parse().is_ok_and(|url: NodeUrl| url == ready));
+        let api = Self::of(endpoints.clone()).ok()?.api;
+        Some(Self { api, endpoints, probed: Arc::new(().into()), ..self.clone() })
     }
 
     async fn ready_node(
@@ -76,10 +87,17 @@ impl Client {
         let urls = self.endpoints.iter().filter_map(|it| it.url.parse::<NodeUrl>().ok());
         let check = |url| {
             let node = api.at(&url);
-            async move { node.call(CheckReady::new(), ()).await.map(|_| url) }.boxed()
+            async move {
+                timeout(READY_WITHIN, node.call(CheckReady::new(), ()))
+                    .await
+                    .ok()?
+                    .ok()
+                    .and(Some(url))
+            }
+            .boxed()
         };
-        let checks = Some(Vec::from_iter(urls.filter(|url| Some(url) != except).map(check)));
-        let first = select_ok(checks.filter(|it| !it.is_empty())?);
-        Some(timeout(PROBE_WITHIN, first).await.ok()?.ok()?.0)
+        // The order is that of the context, so that successive commands choose the same node.
+        let checks = FuturesOrdered::from_iter(urls.filter(|url| Some(url) != except).map(check));
+        checks.filter_map(std::future::ready).next().await
     }
 }

@@ -80,12 +80,19 @@ fn consistency(params: &Params) -> Result<ReadConsistency, Problem> {
     }
 }
 
+/// Whether this member has applied no entry, as with a new disk. A stale read would call each key absent.
+fn has_blank_log(main: &Coordinator) -> bool {
+    main.group().stale(|_| ()).is_ok_and(|it| it.index == 0)
+}
+
 async fn get(State(context): State<Context>, params: Params) -> Result<Response, Problem> {
     let key = params.path("key")?;
     let got = match (Space::of(&context, &params).await?, consistency(&params)?) {
-        (Space::Main(main), ReadConsistency::Linearizable) => main.kv().get(&key).await,
         (Space::Main(main), ReadConsistency::Lease) => main.kv().get_leased(&key).await,
-        (Space::Main(main), ReadConsistency::Stale) => main.kv().get_stale(&key),
+        (Space::Main(main), ReadConsistency::Stale) if !has_blank_log(&main) => {
+            main.kv().get_stale(&key)
+        }
+        (Space::Main(main), _) => main.kv().get(&key).await,
         (Space::Sharded(_), ReadConsistency::Stale) => {
             let detail =
                 "a sharded store has no stale reads, because most nodes lack the key's shard";
@@ -146,12 +153,12 @@ async fn list(State(context): State<Context>, params: Params) -> Result<Json<KvP
     let limit = params.number("limit", &(1..=limits::PAGE_MAX))?.unwrap_or(limits::PAGE_MAX);
     let prefix = params.get("prefix").unwrap_or_default();
     let after = params.get("after");
-    let kv = coordinator(context.host())?.kv();
+    let main = coordinator(context.host())?;
     let page = match consistency(&params)? {
-        ReadConsistency::Linearizable | ReadConsistency::Lease => {
-            kv.scan(prefix, after, limit).await
+        ReadConsistency::Stale if !has_blank_log(main) => {
+            main.kv().scan_stale(prefix, after, limit)
         }
-        ReadConsistency::Stale => kv.scan_stale(prefix, after, limit),
+        _ => main.kv().scan(prefix, after, limit).await,
     };
     let page = page.map_err(|error| kv_problem(&error))?;
     let now = Some(page.now);

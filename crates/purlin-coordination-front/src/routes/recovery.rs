@@ -207,7 +207,11 @@ fn check_lost(
     }
     let unnamed = BTreeSet::from_iter(silent.iter().copied().filter(|it| !lost.contains(*it)));
     if !unnamed.is_empty() {
-        let (unnamed, silent) = (list(unnamed), list(silent));
+        let forgotten = unnamed.iter().filter(|it| view.get(it).is_none()).find_map(|node| {
+            let step = recovered.iter().find(|it| it.voters.contains(*node))?;
+            Some(format!(" ({node} is not listed as a member, but votes in group {})", step.group))
+        });
+        let (unnamed, silent) = (list(unnamed) + &forgotten.unwrap_or_default(), list(silent));
         return refuse(format!(
             "no reply from {unnamed}: start these nodes with their disks, which loses nothing; if their disks \
              are gone for good, pass --lost {silent}"

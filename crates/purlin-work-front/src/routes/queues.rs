@@ -25,7 +25,9 @@ pub(super) fn routes() -> Module {
 }
 
 async fn list(State(context): State<Context>) -> Result<Json<QueuesReport>, Problem> {
-    Ok(Json(build!(QueuesReport { queues: queues(&context).await? })))
+    let (_, store, _) = context.host().service::<WorkCapability>().parts();
+    let (queues, store) = (queues(&context).await?, Some(store.to_string()));
+    Ok(Json(build!(QueuesReport { queues, store })))
 }
 
 async fn change(
