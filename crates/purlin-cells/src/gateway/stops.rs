@@ -127,10 +127,16 @@ impl Gateway {
         blank.len() * 2 >= voters.len() && listed.all(|(voter, ..)| voters.contains(voter))
     }
 
-    /// Objects if the global group has a majority only with this gateway, or if no other can take over. A sole voter may drain.
+    /// Explains why this cell or another depends on the links of this gateway.
+    async fn need_of_links(&self) -> Option<String> {
+        let (own, other) = tokio::join!(self.lacks_successor(), self.need_of_other_cell());
+        own.or(other)
+    }
+
+    /// Objects if the global group has a majority only with this gateway, or a cell needs its links. A sole voter may drain.
     #[purlin_macros::compiled_once]
     pub(crate) async fn may_drain(&self) -> Result<(), Objection> {
-        let (survey, links) = tokio::join!(self.survey(self.group.node()), self.lacks_successor());
+        let (survey, links) = tokio::join!(self.survey(self.group.node()), self.need_of_links());
         let need = survey.filter(|_| self.voters().len() > 1);
         let need = need.filter(|(me, global, stopping)| global.is_lost_without(me, stopping));
         match need.and_then(|(me, global, stopping)| global.needs(&me, &stopping)) {
@@ -146,17 +152,15 @@ impl Gateway {
 impl GlobalGroup for Gateway {
     fn need<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Option<String>> {
         Box::pin(async move {
-            if node == self.group.node()
-                && let Some(why) = self.lacks_successor().await
-            {
-                return Some(why);
-            }
-            let (voter, global, stopping) = self.survey(node).await?;
+            let links =
+                async { if node == self.group.node() { self.need_of_links().await } else { None } };
+            let (survey, links) = tokio::join!(self.survey(node), links);
+            let Some((voter, global, stopping)) = survey else { return links };
             // A voter that this gateway cannot reach may be what gives the other cells their majority.
             let is_unknown = node != self.group.node() && global.tolerates(&stopping).is_none();
             let unknown =
                 || format!("the other voters of group {GLOBAL} have no majority without {voter}");
-            global.needs(&voter, &stopping).or_else(|| is_unknown.then(unknown))
+            global.needs(&voter, &stopping).or_else(|| is_unknown.then(unknown)).or(links)
         })
     }
 

@@ -11,21 +11,18 @@ use purlin_coordination::catalogue::GLOBAL;
 use purlin_core::NodeName;
 use purlin_net::{CallError, Method};
 
-use super::{Gateway, WITHIN};
-use crate::state::directory::Command;
+use super::{Gateway, WITHIN, federation::Federation};
+use crate::{config::cell_of, state::directory::Command};
 
 type Names = BTreeSet<NodeName>;
+/// The gateways on which the global group can count, each with those that it cannot reach.
+type Usable = BTreeMap<NodeName, Names>;
 
 /// Returns [`Gateway::missed_as_voter`]. Releases before 0.1.3 reject it.
 pub(super) const CANDIDATE: Method<(), Option<Names>> = Method::new("purlin-cells.candidate");
 
-/// Explains why `after` must not replace the voters `before`. `usable` has the gateways on which the group can count,
-/// each with those that it cannot reach.
-fn refusal(
-    before: &[NodeName],
-    after: &Names,
-    usable: &BTreeMap<NodeName, Names>,
-) -> Option<String> {
+/// Explains why `after` must not replace the voters `before`.
+fn refusal(before: &[NodeName], after: &Names, usable: &Usable) -> Option<String> {
     let unusable =
         Vec::from_iter(after.iter().filter(|it| !usable.contains_key(*it)).map(NodeName::as_str));
     if !unusable.is_empty() && unusable.len() * 2 >= after.len() {
@@ -41,7 +38,47 @@ fn refusal(
     })
 }
 
+/// Explains the outage of a cell that the voters `before` reach, and the voters `after` do not.
+fn unreached_cell(federation: &Federation, before: &Usable, after: &Usable) -> Option<String> {
+    let view = federation.rpc.cluster().view();
+    let cells = |voters: &Usable| {
+        let reached = view
+            .members
+            .iter()
+            .filter(|it| it.is_reachable())
+            .filter(|it| voters.values().any(|missed| !missed.contains(it.name())));
+        BTreeSet::from_iter(reached.map(|it| cell_of(it.name())))
+    };
+    let cell = (&cells(before) - &cells(after)).pop_first().filter(|_| !after.is_empty())?;
+    Some(format!(
+        "the cell {cell} would reach no voter of the global group, so its tenants would stop: repair its links first"
+    ))
+}
+
 impl Gateway {
+    /// Explains why this voter must keep running, if it is the only one that some cell reaches.
+    #[purlin_macros::compiled_once]
+    pub(super) async fn need_of_other_cell(&self) -> Option<String> {
+        let (federation, mut others) = (self.federation().ok()?, Names::from_iter(self.voters()));
+        let me = others.take(federation.global.node())?;
+        let after = self.usable(federation, &others).await;
+        unreached_cell(federation, &[(me, federation.missed_gateways())].into(), &after)
+    }
+
+    async fn usable(&self, federation: &Federation, gateways: &Names) -> Usable {
+        let mut others = gateways - &federation.missed_gateways();
+        let me = others.take(federation.global.node());
+        let mut replies =
+            federation.rpc.call_each(others.into_iter().collect(), CANDIDATE, &(), WITHIN).await;
+        if let Some(me) = me {
+            replies.push((me, Ok(self.missed_as_voter().await)));
+        }
+        Usable::from_iter(replies.into_iter().filter_map(|(voter, reply)| match reply {
+            Err(MemberCallError::Call(CallError::NoMethod(_))) => Some((voter, Names::new())),
+            reply => Some((voter, reply.ok()??)),
+        }))
+    }
+
     /// Lists the gateways that this one cannot reach. `None` if it is about to stop, or its disk accepts no entries.
     pub(super) async fn missed_as_voter(&self) -> Option<Names> {
         let (_, stops) = self.vote().await;
@@ -62,18 +99,12 @@ impl Gateway {
     ) -> Result<(), ManageError> {
         let federation =
             self.federation().map_err(|_starting| ManageError::NoGroup(GLOBAL.to_owned()))?;
-        let me = federation.global.node();
-        let others = voters.iter().filter(|it| *it != me).cloned().collect();
-        let mut replies = federation.rpc.call_each(others, CANDIDATE, &(), WITHIN).await;
-        if voters.contains(me) {
-            replies.push((me.clone(), Ok(self.missed_as_voter().await)));
-        }
-        let usable =
-            BTreeMap::from_iter(replies.into_iter().filter_map(|(voter, reply)| match reply {
-                Err(MemberCallError::Call(CallError::NoMethod(_))) => Some((voter, Names::new())),
-                reply => Some((voter, reply.ok()??)),
-            }));
-        if let Some(why) = refusal(&self.voters(), voters, &usable) {
+        let before = self.voters();
+        let all = self.usable(federation, &before.iter().chain(voters).cloned().collect()).await;
+        let after = Usable::from_iter(all.clone().into_iter().filter(|it| voters.contains(&it.0)));
+        if let Some(why) =
+            refusal(&before, voters, &after).or_else(|| unreached_cell(federation, &all, &after))
+        {
             return Err(ManageError::Refused(why));
         }
         federation.raft.set_members(GLOBAL, voters, &Names::new(), within).await?;

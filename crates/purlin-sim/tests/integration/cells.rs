@@ -542,6 +542,23 @@ fn each_cell_serves_its_tenants_while_the_link_between_two_regions_is_down() {
 }
 
 #[test]
+fn the_only_global_voter_that_a_cell_reaches_may_neither_stop_nor_lose_its_vote() {
+    let mut world = federation(&["a1"]);
+    world.start_cell("d", &["d1"], VOTERS, configure).unwrap().run_for(secs(15)).unwrap();
+    world.partition(["d1"], ["a1", "c1"]).run_for(secs(15)).unwrap();
+    let need = async |node: Node| catalogue(&node).global().unwrap().need(&node.id().name).await;
+    assert_eq!(world.on("a1", need).unwrap(), None);
+    let set =
+        async |node: Node| node.cells().set_voters(&["a--a1", "c--c1"].map(String::from)).await;
+    for why in [
+        world.on("b1", need).unwrap().unwrap(),
+        world.on("a1", set).unwrap().unwrap_err().to_string(),
+    ] {
+        assert!(why.contains("the cell d would reach no voter"), "{why}");
+    }
+}
+
+#[test]
 fn a_later_global_voter_with_an_empty_disk_regains_its_vote() {
     let mut world = federation(&["a1", "a2", "a3"]);
     let retire =
