@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
     time::Duration,
 };
 
@@ -16,6 +17,7 @@ use crate::{args::ForgetArgs, backup::is_unknown_parameter};
 
 /// How long a node may take to change its groups. New voters may need snapshots first.
 const RETIRE_WITHIN: Duration = Duration::from_secs(600);
+const PROGRESS_EVERY: Duration = Duration::from_secs(15);
 
 /// The new voters of each changed group.
 pub(crate) type VotersByGroup = BTreeMap<String, Vec<String>>;
@@ -72,7 +74,11 @@ pub(crate) async fn retire(
     }
     let (mut node, mut contacted, mut voters) = (client.clone(), BTreeSet::new(), BTreeMap::new());
     let failure = loop {
-        let report = match retire_on(&node, name, target).await {
+        let result = tokio::select! {
+            result = retire_on(&node, name, target) => result,
+            never = print_progress(name, output) => match never {},
+        };
+        let report = match result {
             Ok(report) => report,
             Err(failure) => break failure,
         };
@@ -89,6 +95,17 @@ pub(crate) async fn retire(
         }
     };
     Err(if voters.is_empty() { failure } else { incomplete(name, &failure) })
+}
+
+async fn print_progress(name: &str, output: &mut Output) -> Infallible {
+    loop {
+        tokio::time::sleep(PROGRESS_EVERY).await;
+        if !output.is_json() {
+            output.note(&format!(
+                "still moving the votes of {name}: `purlin status` shows what delays a group"
+            ));
+        }
+    }
 }
 
 async fn retire_on(node: &Client, name: &str, target: Target) -> Result<RetireReport, Failure> {
