@@ -7,12 +7,13 @@
 //! - `view`: the copy of the directory, which is also the lease; `takeover`: replaces an active gateway with failed links
 //! - `duties`: follows the directory; `requests`, `calls`: answer nodes and other gateways
 //! - `report`: status, alarms, facts and metrics; `stops`: whether this gateway may stop
-//! - `voters`: changes the voters of the global group
+//! - `voters`: changes the voters of the global group; `links`: which gateways reach each other
 
 mod calls;
 mod duties;
 mod federation;
 mod founding;
+mod links;
 mod report;
 mod requests;
 mod stops;

@@ -10,8 +10,8 @@ use crate::{
     channel::{ChannelId, ChannelSpec},
     dial::{asks_for_relay, origin, set_socket_options, tls_refusal, window},
     handshake::{
-        Acceptor, Confirm, HandshakeError, Hello, HelloReply, Origin, Purpose, Refusal,
-        RefusalCode, Welcome, Window,
+        Acceptor, Capabilities, Confirm, HandshakeError, Hello, HelloReply, Origin, Purpose,
+        Refusal, RefusalCode, Welcome, Window,
     },
     handshake_io::{HandshakeFailure, HandshakeIo},
     history::History,
@@ -199,6 +199,7 @@ async fn reply_to_hello<'a>(
         }
     };
     peer.set_capabilities(hello.capabilities);
+    handshake.is_relayed = hello.capabilities.0 & Capabilities::RELAY != 0;
     let Some(slot) = peer.link(channel, index) else { return };
     slot.wait_while_retiring().await;
     let (action, decision) =

@@ -105,6 +105,9 @@ pub struct TransportConfig {
     /// Whether the transport and its membership set gauges. Default `true`. A second transport in a process
     /// would overwrite those of the first.
     pub sets_gauges: bool,
+    /// Whether dials are relayed without the overlay too. For links between regions, which fail one at a time.
+    #[doc(hidden)]
+    pub relays_in_mesh: bool,
 }
 
 impl TransportConfig {
@@ -138,6 +141,7 @@ impl TransportConfig {
             versions: (VERSION_MIN, VERSION),
             network: Arc::new(Kernel),
             sets_gauges: true,
+            relays_in_mesh: false,
         }
     }
 

@@ -103,6 +103,7 @@ pub(crate) struct Connection {
     pub(crate) is_released: AtomicBool,
     /// Whether both sides have finished the idle exchange.
     pub(crate) is_finished: AtomicBool,
+    pub(crate) is_relayed: AtomicBool,
 }
 
 impl std::fmt::Debug for Connection {
@@ -175,6 +176,7 @@ impl Connection {
             unanswered_calls: AtomicUsize::new(0),
             is_released: AtomicBool::new(false),
             is_finished: AtomicBool::new(false),
+            is_relayed: AtomicBool::new(false),
         })
     }
 

@@ -219,8 +219,13 @@ async fn dial_as(
         window: ours,
     };
     let expects = Some(peer.node().clone());
-    let mut handshake = start_tls(transport, connect_to_peer(transport, peer).await?, spec)?;
-    let hello = hello(transport, purpose, expects.clone());
+    let (stream, is_relayed) = relay::connect_to_peer(transport, peer).await?;
+    let mut handshake = start_tls(transport, stream, spec)?;
+    let mut hello = hello(transport, purpose, expects.clone());
+    if is_relayed {
+        handshake.is_relayed = true;
+        hello.capabilities.0 |= Capabilities::RELAY;
+    }
     let welcome = match exchange_hello(transport, &mut handshake, addr, hello, expects).await? {
         Ok(welcome) => welcome,
         Err(Refusal { code: RefusalCode::Duplicate, .. }) => return Ok(DialResult::Lost),
@@ -254,6 +259,14 @@ async fn dial_as(
     // Do not await between the decision and its effect. The first write sends the confirmation.
     handshake.session.push(&Confirm::Go.encode(versions));
     peer.establish(slot, number, handshake, theirs);
+    if let Some(connection) = slot.relayed_connection() {
+        // The task ends with its connection, so it needs no cancellation.
+        tokio::spawn(relay::retire_when_repaired(
+            Arc::downgrade(transport),
+            peer.clone(),
+            Arc::downgrade(&connection),
+        ));
+    }
     Ok(DialResult::Used)
 }
 
@@ -270,34 +283,11 @@ pub(crate) fn window(transport: &TransportState, spec: &ChannelSpec) -> Window {
     }
 }
 
-async fn connect(transport: &TransportState, addr: SocketAddr) -> Result<Stream, Cause> {
+pub(crate) async fn connect(transport: &TransportState, addr: SocketAddr) -> Result<Stream, Cause> {
     transport.config.network.connect(addr).await.map_err(|error| Cause::of_io(&error))
 }
 
-/// Opens a stream to `peer`: directly or, with the overlay on, through a relay.
-async fn connect_to_peer(transport: &TransportState, peer: &Peer) -> Result<Stream, Cause> {
-    let direct = connect(transport, peer.address());
-    if transport.env.idle_after().is_none() {
-        return direct.await;
-    }
-    let relayed = async {
-        for relay in transport.relays_for(peer.node()) {
-            if let Ok(stream) = connect_through(transport, &relay, peer.node()).await {
-                tracing::debug!(peer = %peer.node(), relay = %relay.node(), "dial is relayed");
-                transport.counters().dials_relayed(1);
-                let mut dials = transport.relayed_dials.lock();
-                dials.retain(|_, at| at.elapsed() < relay::REPORTED_FOR);
-                dials.insert(peer.node().name.clone(), tokio::time::Instant::now());
-                return Some(stream);
-            }
-        }
-        None
-    };
-    let head_start = transport.config.reconnect.connect_within / 6;
-    relay::direct_or_relayed(direct, Box::pin(relayed), head_start).await
-}
-
-async fn connect_through(
+pub(crate) async fn connect_through(
     transport: &TransportState,
     relay: &Peer,
     target: &NodeId,

@@ -51,7 +51,8 @@ impl Capabilities {
     pub const OURS: Self = Self(Self::FRAGMENTS | Self::SHORT_LEASES | Self::RECOVERIES);
     /// Support for messages larger than a frame.
     pub const FRAGMENTS: u64 = 1;
-    /// Set only in a hello with [`Purpose::Contact`], to ask for a relay to [`Hello::expects`].
+    /// In a hello with [`Purpose::Contact`], asks for a relay to [`Hello::expects`]. In that of a channel, says that
+    /// the connection is relayed.
     pub(crate) const RELAY: u64 = 2;
     /// Support for Raft messages that ask for a short leader lease.
     #[doc(hidden)]

@@ -32,12 +32,14 @@ pub(crate) struct HandshakeIo {
     pub(crate) session: Session,
     /// Decrypted bytes that are not yet decoded. After the handshake, these are the first frames.
     pub(crate) plain: Vec<u8>,
+    pub(crate) is_relayed: bool,
     records: Box<[u8]>,
 }
 
 impl HandshakeIo {
     pub(crate) fn new(stream: Stream, session: Session) -> Self {
-        Self { stream, session, plain: Vec::new(), records: vec![0; 8 << 10].into_boxed_slice() }
+        let records = vec![0; 8 << 10].into_boxed_slice();
+        Self { stream, session, plain: Vec::new(), is_relayed: false, records }
     }
 
     /// Runs the TLS handshake.

@@ -15,7 +15,7 @@ use crate::{
     peer::Peer, return_path::ReturnPath, service::Services,
 };
 
-/// How long a retired connection waits for late replies if the overlay was switched off meanwhile.
+/// How long a retired connection waits for late replies while the overlay is off.
 const FINISH_AFTER: Duration = Duration::from_secs(30);
 
 /// The part of a connection's state that only the idle check uses.
@@ -41,19 +41,19 @@ impl IdleState {
     }
 }
 
-/// Advances the exchange of an open connection, periodically or with a `received` signal.
+/// Advances the exchange of an open connection, periodically or with another `input`.
 pub(crate) fn check(
     peer: &Peer,
     connection: &Arc<Connection>,
     services: &Services,
-    received: Option<Signal>,
+    input: Option<Input>,
 ) {
     let env = connection.env();
     let overlay = env.idle_after();
     let idle_after = overlay.unwrap_or(FINISH_AFTER);
     // Locked until the outputs are performed, so that the reader and the timer keep their order.
     let mut state = connection.idle.lock();
-    if overlay.is_none() && received.is_none() && !state.exchange.has_begun() {
+    if overlay.is_none() && input.is_none() && !state.exchange.has_begun() {
         return;
     }
     let now = env.clock.now();
@@ -63,7 +63,7 @@ pub(crate) fn check(
         && !owes_reply(services, connection);
     let usage = Usage { is_idle, is_kept, is_flushed: connection.backlog_and_credit().0 == 0 };
     let may_propose = state.proposed_at.is_none_or(|at| now - at >= idle_after);
-    let input = received.map_or(Input::Tick { may_propose }, Input::Received);
+    let input = input.unwrap_or(Input::Tick { may_propose });
     let mut out = Vec::new();
     state.exchange.step(input, usage, &mut out);
     connection.is_finished.store(state.exchange.is_complete(), Ordering::Release);

@@ -441,6 +441,10 @@ impl Peer {
         self.is_held() || self.is_up() || slot.current.load().is_some()
     }
 
+    pub(crate) fn is_relayed(&self) -> bool {
+        self.0.links.iter().flatten().any(|slot| slot.relayed_connection().is_some())
+    }
+
     /// Whether the peer is neither up nor down, and another channel to it is connected.
     pub(crate) fn has_only_other_channels(&self) -> bool {
         let is_unknown = *self.0.reachability.lock() == Reachability::Unknown;
@@ -726,7 +730,8 @@ impl Peer {
                 .load_full()
                 .filter(|connection| connection.number().is_none() && !connection.is_closed());
             let connection = opening.unwrap_or_else(|| self.new_connection(&transport, slot));
-            let HandshakeIo { stream, session, plain, .. } = handshake;
+            let HandshakeIo { stream, session, plain, is_relayed, .. } = handshake;
+            connection.is_relayed.store(is_relayed, Ordering::Relaxed);
             let (half, socket) = stream.into_split();
             connection.attach(session, socket, number, window);
             slot.current.store(Some(Arc::clone(&connection)));
@@ -876,7 +881,12 @@ impl LinkSlot {
         *self.established.borrow()
     }
 
-    fn contains(&self, connection: &Arc<Connection>) -> bool {
+    /// Returns the current connection, if it is relayed.
+    pub(crate) fn relayed_connection(&self) -> Option<Arc<Connection>> {
+        self.current.load_full().filter(|it| it.is_relayed.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn contains(&self, connection: &Arc<Connection>) -> bool {
         self.current.load().as_ref().is_some_and(|current| Arc::ptr_eq(current, connection))
     }
 

@@ -16,7 +16,10 @@ use crate::{
     error::Cause,
     fault::{Direction, Lane},
     frame::{CloseReason, ErrorCode, ErrorReport, Frame, Kind, ServiceId},
-    idle::{self, exchange::Signal},
+    idle::{
+        self,
+        exchange::{Input, Signal},
+    },
     network::ReadHalf,
     outbox::Role,
     peer::Peer,
@@ -263,7 +266,12 @@ impl Reader {
                     return Err(violation("more credit returned than was used".to_owned()));
                 }
                 if let Some(signal) = Signal::from_flags(frame.header.flags) {
-                    idle::check(&self.peer, &self.connection, services, Some(signal));
+                    idle::check(
+                        &self.peer,
+                        &self.connection,
+                        services,
+                        Some(Input::Received(signal)),
+                    );
                 }
             }
             // Skip the pong, so that a peer that pings but never reads cannot grow the backlog

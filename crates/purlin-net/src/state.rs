@@ -96,8 +96,6 @@ pub(crate) struct TransportState {
     /// Limits the concurrent dials of peers that are not held.
     pub(crate) dials: Semaphore,
     pub(crate) relayed: Semaphore,
-    /// When a dial of each peer last needed a relay.
-    pub(crate) relayed_dials: Mutex<BTreeMap<NodeName, tokio::time::Instant>>,
 }
 
 impl fmt::Debug for TransportState {
@@ -139,7 +137,6 @@ impl TransportState {
             is_closed: AtomicBool::new(false),
             handshakes: Arc::new(Semaphore::new(config.limits.handshakes_max)),
             dials: Semaphore::new(config.dials_max),
-            relayed_dials: Mutex::default(),
             relayed: Semaphore::new(crate::relay::RELAYED_MAX),
             config,
         })

@@ -428,12 +428,11 @@ impl Transport {
         self.inner.stats()
     }
 
-    /// Lists the peers that a dial reached only through a relay in the last minute.
+    /// Lists the peers to which a connection is relayed.
     #[must_use]
     pub fn relayed_peers(&self) -> Vec<purlin_core::NodeName> {
-        let dials = self.inner.relayed_dials.lock();
-        let recent = dials.iter().filter(|(_, at)| at.elapsed() < crate::relay::REPORTED_FOR);
-        recent.map(|(name, _)| name.clone()).collect()
+        let peers = self.inner.peers_with_connections().into_iter();
+        peers.filter(Peer::is_relayed).map(|peer| peer.name().clone()).collect()
     }
 
     /// Waits up to `within` until the peers have read the messages that were sent so far.

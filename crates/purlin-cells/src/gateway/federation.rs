@@ -34,7 +34,10 @@ use tokio::{
     time::Instant,
 };
 
-use super::{Gateway, founding};
+use super::{
+    Gateway, founding,
+    links::{LINKS, Links},
+};
 use crate::{
     CellError,
     config::{cell_of, gateway_name},
@@ -169,13 +172,21 @@ impl Federation {
         all.into_iter().filter(|it| !has_alive || it.state == State::Alive).cloned().collect()
     }
 
-    /// Lists the gateways that have stopped, or to which the link of this one has failed.
-    pub(super) fn missed_gateways(&self) -> BTreeSet<NodeName> {
+    pub(super) fn links(&self) -> Links {
         let (view, transport) = (self.rpc.cluster().view(), self.rpc.transport());
         let is_missed = |it: &&Member| {
             !it.is_reachable() || transport.peer(&it.id).is_some_and(|peer| peer.is_down())
         };
-        view.members.iter().filter(is_missed).map(|it| it.name().clone()).collect()
+        Links {
+            missed: view.members.iter().filter(is_missed).map(|it| it.name().clone()).collect(),
+            relayed: transport.relayed_peers().into_iter().collect(),
+        }
+    }
+
+    /// Lists the gateways of all cells that are alive or suspect.
+    pub(super) fn running(&self) -> BTreeSet<NodeName> {
+        let view = self.rpc.cluster().view();
+        view.members.iter().filter(|it| it.is_reachable()).map(|it| it.name().clone()).collect()
     }
 
     /// Sends `request` to the active gateway of `cell`.
@@ -258,6 +269,10 @@ fn transport_config(
     // A gateway that is no voter learns that the global leader is lost only when its connection ends.
     let silent_after = (section.round_trip_max * 8).max(SILENT_AFTER_MIN);
     config.keep_alive = KeepAlive { interval: silent_after / 4, silent_after };
+    // A relayed dial has eight round trips.
+    config.reconnect.connect_within =
+        config.reconnect.connect_within.max(section.round_trip_max * 15);
+    config.relays_in_mesh = true;
     config.network = Arc::clone(&host.transport()?.config().network);
     let settings = host.settings();
     let beside_authority = || Some(settings.path("cells.ca")?.with_file_name("crl.pem"));
@@ -275,7 +290,7 @@ fn serve(gateway: &Arc<Gateway>, transport: &Transport, rpc: &Rpc) -> Result<(),
         let admitted = admitting.upgrade().map(|gateway| gateway.view.lock().admit(node));
         admitted.unwrap_or(Ok(())).map_err(|error| error.to_string())
     }));
-    let (voting, candidate, joined) = (serving.clone(), serving.clone(), serving.clone());
+    let (voting, linked, joined) = (serving.clone(), serving.clone(), serving.clone());
     rpc.serve(founding::JOINED, move |_, ()| {
         let gateway = joined.upgrade().ok_or_else(|| Rejection::here("the node has stopped"));
         std::future::ready(gateway.map(|it| it.has_joined()))
@@ -284,9 +299,9 @@ fn serve(gateway: &Arc<Gateway>, transport: &Transport, rpc: &Rpc) -> Result<(),
         let gateway = voting.upgrade().ok_or_else(|| Rejection::here("the node has stopped"));
         async move { Ok(gateway?.vote().await) }
     })?;
-    rpc.serve(super::voters::CANDIDATE, move |_, ()| {
-        let gateway = candidate.upgrade().ok_or_else(|| Rejection::here("the node has stopped"));
-        async move { Ok(gateway?.missed_as_voter().await) }
+    rpc.serve(LINKS, move |_, ()| {
+        let gateway = linked.upgrade().ok_or_else(|| Rejection::here("the node has stopped"));
+        async move { Ok(gateway?.links_if_usable().await) }
     })?;
     Ok(rpc.serve(REMOTE, move |context, body: Bytes| {
         let gateway = serving.upgrade();

@@ -114,7 +114,7 @@ impl Gateway {
             alarms.push(Alarm::warning("gateway", format!("cells.cert: {text}")));
         }
         if let Ok(federation) = self.federation() {
-            alarms.extend(federation.digests.alarms());
+            alarms.extend(federation.digests.alarms().into_iter().chain(self.relay_alarm()));
             alarms.extend(
                 federation
                     .raft
@@ -185,7 +185,10 @@ impl Gateway {
     fn unreachable_cells(&self) -> Vec<String> {
         let cells = self.view.lock().cells.clone();
         let is_gone = |name: &str, id| {
-            self.federation().is_ok_and(|it| it.gateways(name, Some(id)).is_empty())
+            self.federation().is_ok_and(|federation| {
+                let missed = federation.links().missed;
+                federation.gateways(name, Some(id)).iter().all(|it| missed.contains(it.name()))
+            })
         };
         let gone =
             cells.iter().filter(|(name, it)| **name != self.config.name && is_gone(name, it.id));

@@ -129,7 +129,7 @@ impl Gateway {
 
     /// Explains why this cell or another depends on the links of this gateway.
     async fn need_of_links(&self) -> Option<String> {
-        let (own, other) = tokio::join!(self.lacks_successor(), self.need_of_other_cell());
+        let (own, other) = tokio::join!(self.lacks_successor(), self.need_of_others());
         own.or(other)
     }
 

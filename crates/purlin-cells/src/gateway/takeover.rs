@@ -1,6 +1,6 @@
 //! Gives the active role, or the leadership of the global group, to a gateway with better links.
 //!
-//! A gateway with a revoked certificate or a failed link to other regions still leads the group of its own cell.
+//! A gateway with a revoked certificate, or with failed links that no relay replaces, still leads the group of its own cell.
 //! Without the global group it renews no lease, and without another cell it reaches none of that cell's tenants.
 //! The global leader keeps its majority if it misses one cell, but that cell then renews no lease.
 
@@ -13,7 +13,7 @@ use purlin_host::Alarm;
 use purlin_net::CallError;
 use tokio::time::{Instant, sleep};
 
-use super::{GROUP, Gateway, WITHIN, voters::CANDIDATE};
+use super::{GROUP, Gateway, WITHIN};
 use crate::{config::cell_of, wire::FAILED_LINKS};
 
 /// A gateway reaches the global group if it has read the directory within this time. It covers the pause between two
@@ -75,18 +75,18 @@ impl Gateway {
         }
     }
 
-    /// If this gateway leads the global group, returns a voter that misses only some of the gateways that this one misses.
+    /// If this gateway leads the global group, returns a voter with better links.
     #[purlin_macros::compiled_once]
     async fn better_global_leader(&self) -> Option<NodeName> {
         let federation = self.federation().ok()?;
         let me = federation.global.leader().filter(|it| it == federation.global.node())?;
-        self.failed_links().filter(|failed| *failed > 0)?;
-        let own = federation.missed_gateways();
-        let others =
-            self.voters().into_iter().filter(|it| *it != me && !own.contains(it)).collect();
-        let replies = federation.rpc.call_each(others, CANDIDATE, &(), WITHIN).await.into_iter();
-        let mut missed = replies.filter_map(|(voter, reply)| Some((voter, reply.ok()??)));
-        missed.find(|(_, it)| it.len() < own.len() && it.is_subset(&own)).map(|(voter, _)| voter)
+        let own = federation.links();
+        if own.relayed.is_empty() && own.missed.is_disjoint(&federation.running()) {
+            return None;
+        }
+        let others = self.voters().into_iter().filter(|it| *it != me).collect();
+        let (usable, _earlier) = self.usable(federation, &others).await;
+        usable.into_iter().find(|(_, links)| links.are_better(&own)).map(|(voter, _)| voter)
     }
 
     pub(super) async fn disconnection_alarm(&self) -> Option<Alarm> {

@@ -7,20 +7,21 @@ use nix::{
 
 use crate::support::{Background, Sandbox, TIMEOUT, free_ports, wait_until};
 
-/// Starts three cells of one node each. The nodes drain when the result is dropped.
-fn three_cells(user: &Sandbox) -> Background {
-    let ((http, cluster), dir) = (free_ports(6), user.path("up"));
-    let ports = format!("--http-port {http} --cluster-port {cluster}");
-    let up =
-        user.spawn(&format!("up --cells 3 --nodes 1 --wan 20ms {ports} --data {}", dir.display()));
-    user.wait_for_output("--cluster ap cells ls", "led by");
+/// Starts `cells` cells of `nodes` nodes each. The nodes drain when the result is dropped.
+fn start(user: &Sandbox, cells: u16, nodes: u16) -> Background {
+    let ((http, cluster), dir) = (free_ports(2 * cells * nodes), user.path("up"));
+    let options = format!("--http-port {http} --cluster-port {cluster} --data {}", dir.display());
+    let up = user.spawn(&format!("up --cells {cells} --nodes {nodes} --wan 20ms {options}"));
+    for cell in &["eu", "us", "ap"][..cells.into()] {
+        user.wait_for_output(&format!("--cluster {cell} cells ls"), "led by");
+    }
     up
 }
 
 #[test]
 fn a_tenant_is_handed_over_and_then_failed_over_when_its_region_is_killed() {
     let user = Sandbox::new();
-    let _up = three_cells(&user);
+    let _up = start(&user, 3, 1);
     user.expect_exit(0, "cells home acme eu");
     user.expect_exit(0, "--cluster ap cells put acme/plan gold");
     assert_eq!(user.json("cells home acme us")["epoch"], 2);
@@ -40,7 +41,7 @@ fn a_tenant_is_handed_over_and_then_failed_over_when_its_region_is_killed() {
 #[test]
 fn recover_and_status_report_a_global_group_without_a_majority() {
     let user = Sandbox::new();
-    let _up = three_cells(&user);
+    let _up = start(&user, 3, 1);
     user.expect_exit(0, "cells home acme eu");
     user.expect_exit(0, "recover");
     for node in ["us/n2", "ap/n3"] {
@@ -54,7 +55,7 @@ fn recover_and_status_report_a_global_group_without_a_majority() {
 #[test]
 fn a_backup_brings_tenants_global_keys_and_counters_into_a_new_federation() {
     let (old, new) = (Sandbox::new(), Sandbox::new());
-    let (up, file) = (three_cells(&old), old.path("eu.purlin"));
+    let (up, file) = (start(&old, 3, 1), old.path("eu.purlin"));
     for line in ["cells home acme eu", "cells put acme/plan gold", "cells put owner acme --global"]
     {
         old.expect_exit(0, line);
@@ -64,7 +65,7 @@ fn a_backup_brings_tenants_global_keys_and_counters_into_a_new_federation() {
     old.expect_exit(0, &format!("backup {}", file.display()));
     drop(up);
 
-    let _up = three_cells(&new);
+    let _up = start(&new, 3, 1);
     new.expect_exit(0, &format!("restore {}", file.display()));
     assert_eq!(new.expect_exit(0, "--cluster us cells get acme/plan"), "gold");
     assert_eq!(new.expect_exit(0, "--cluster us cells get owner --global"), "acme");
@@ -75,7 +76,7 @@ fn a_backup_brings_tenants_global_keys_and_counters_into_a_new_federation() {
 #[test]
 fn a_gateway_is_refused_once_the_list_beside_the_authority_revokes_it() {
     let user = Sandbox::new();
-    let _up = three_cells(&user);
+    let _up = start(&user, 3, 1);
     user.expect_exit(0, "cells home acme eu --standby none");
     user.expect_exit(0, "--cluster ap cells put acme/plan gold");
     user.expect_exit(0, &format!("cert revoke ap--n3 --ca {}", user.path("up/cells-ca").display()));
@@ -86,10 +87,7 @@ fn a_gateway_is_refused_once_the_list_beside_the_authority_revokes_it() {
 #[test]
 fn a_hold_in_one_cell_keeps_the_global_voters_of_the_others_running() {
     let user = Sandbox::new();
-    let (ports, dir) = (free_ports(18), user.path("up"));
-    let ports = format!("--http-port {} --cluster-port {}", ports.0, ports.1);
-    let _up = user.spawn(&format!("up --cells 3 --nodes 3 {ports} --data {}", dir.display()));
-    user.wait_for_output("--cluster ap cells ls", "led by");
+    let _up = start(&user, 3, 3);
     // The first node of each cell votes in the global group.
     user.wait_for_output("--cluster us safe-to-stop n4", "safe to stop");
     user.wait_for_output("--cluster eu safe-to-stop n1 --hold 10m", "reserved");
@@ -102,10 +100,7 @@ fn a_hold_in_one_cell_keeps_the_global_voters_of_the_others_running() {
 #[test]
 fn a_removed_gateway_that_returns_with_a_new_disk_gets_the_tenants_of_its_cell_again() {
     let user = Sandbox::new();
-    let (ports, dir) = (free_ports(12), user.path("up"));
-    let ports = format!("--http-port {} --cluster-port {}", ports.0, ports.1);
-    let _up = user.spawn(&format!("up --cells 2 --nodes 3 {ports} --data {}", dir.display()));
-    user.wait_for_output("--cluster eu cells ls", "led by");
+    let (_up, dir) = (start(&user, 2, 3), user.path("up"));
     user.wait_for_output("--cluster eu safe-to-stop n3", "safe to stop");
     user.expect_exit(0, "--cluster eu drain n3 --remove");
     std::fs::remove_dir_all(dir.join("eu/n3/data")).unwrap();

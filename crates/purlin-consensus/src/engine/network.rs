@@ -215,6 +215,8 @@ impl Link {
             }
             let write =
                 |into: &mut PayloadBuf<'_>| put_append(into, self.address(), &request, lease);
+            // A relayed connection can be slower than the timing expects.
+            let within = (2 * peer.rtt().unwrap_or_default()).clamp(within, 3 * within);
             self.call_peer(&peer, APPEND, within, write)
         });
         match call {

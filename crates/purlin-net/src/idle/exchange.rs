@@ -47,6 +47,8 @@ pub(crate) enum Input {
         may_propose: bool,
     },
     Received(Signal),
+    /// Replaces the connection, even if it is in use.
+    Retire,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,6 +82,7 @@ impl Exchange {
                 out.push(Output::Send(Signal::Propose));
             }
             Input::Received(Signal::Propose) if is_unused => self.retire(out),
+            Input::Retire if self.ours == Stage::Open => self.retire(out),
             Input::Received(Signal::Retire) if self.theirs == Stage::Open => {
                 self.theirs = Stage::Retired;
                 if self.ours == Stage::Open {
@@ -90,7 +93,7 @@ impl Exchange {
             Input::Received(Signal::Finish) if self.theirs == Stage::Retired => {
                 self.theirs = Stage::Finished;
             }
-            Input::Tick { .. } | Input::Received(_) => {}
+            Input::Tick { .. } | Input::Received(_) | Input::Retire => {}
         }
         if self.ours == Stage::Retired && self.theirs != Stage::Open && usage.is_idle {
             self.ours = Stage::Finished;
@@ -199,6 +202,16 @@ mod tests {
             let (mut a, mut b) = (Side::default(), Side::default());
             run(&mut a, &mut b, actions);
             prop_assert!(a.is_closed && b.is_closed && a.is_released && b.is_released);
+            prop_assert_eq!((a.awaited, b.awaited), (0, 0));
+        }
+
+        #[test]
+        fn a_kept_connection_that_one_side_retires_answers_every_request(actions in actions()) {
+            let [mut a, mut b] = [(); 2].map(|()| Side { is_kept: true, ..Side::default() });
+            a.act(&mut b, 1);
+            a.step(Input::Retire);
+            run(&mut a, &mut b, actions);
+            prop_assert!(a.is_closed && b.is_closed);
             prop_assert_eq!((a.awaited, b.awaited), (0, 0));
         }
 

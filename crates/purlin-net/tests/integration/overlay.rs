@@ -254,3 +254,34 @@ async fn a_relay_dials_only_its_own_members() {
     assert!(relay.stats().connections_accepted > before);
     assert_eq!(target.stats().connections_accepted, 0);
 }
+
+#[tokio::test]
+async fn a_relayed_connection_returns_to_a_repaired_link_and_fails_no_call() {
+    let holes = Arc::new(BlackHoles::default());
+    let in_mesh = async |name, network: Arc<dyn Network>| {
+        let mut settings = config(name, 1);
+        (settings.network, settings.relays_in_mesh, settings.reconnect.max) = (network, true, SOON);
+        start(settings).await
+    };
+    let (dialler, relay, target) = tokio::join!(
+        in_mesh("n1", Arc::<BlackHoles>::clone(&holes)),
+        in_mesh("n2", Arc::new(Kernel)),
+        in_mesh("n3", Arc::<BlackHoles>::clone(&holes))
+    );
+    holes.0.lock().extend([dialler.local_addr(), target.local_addr()]);
+    let _holds = [&dialler, &target].map(|end| (add(&relay, end), add(end, &relay).hold()));
+    let (peer, _) = (add(&dialler, &target), add(&target, &dialler));
+    let (_hold, rpc, served) = (peer.hold(), Rpc::new(&dialler), Rpc::new(&target));
+    served.serve(ECHO, async |_, number| Ok(number)).unwrap();
+    until("both ends report the relay", || peer.is_up() && target.relayed_peers().len() == 1).await;
+    assert_eq!(rpc.call(&peer, ECHO, &1, PATIENCE).await, Ok(1));
+    holes.0.lock().clear();
+    let calls = async {
+        while !dialler.relayed_peers().is_empty() || !peer.is_up() {
+            assert_eq!(rpc.call(&peer, ECHO, &2, PATIENCE).await, Ok(2));
+        }
+    };
+    within("the direct link is used", calls).await;
+    relay.close();
+    assert_eq!(rpc.call(&peer, ECHO, &3, PATIENCE).await, Ok(3));
+}

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use purlin::{
     Node, NodeBuilder,
     cells::{CellError, Direction, Export, Route},
-    coordination::catalogue::{Autopilot, Mark},
+    coordination::catalogue::Autopilot,
     core::Outcome,
     events::{NewEvent, Query},
     net::Method,
@@ -19,22 +19,26 @@ use purlin_sim::{World, ms, secs};
 
 use crate::{catalogue::catalogue, damaged_copies::change_log, events::assert_detected};
 
-const VOTERS: &str = "a--a1,b--b1,c--c1";
-const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
+pub(crate) const VOTERS: &str = "a--a1,b--b1,c--c1";
+pub(crate) const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 const WHERE: Method<u32, (String, String)> = Method::new("test.where");
 
-fn configure(node: NodeBuilder) -> NodeBuilder {
+pub(crate) fn configure(node: NodeBuilder) -> NodeBuilder {
     node.services([]).set("detectors.enabled", "false").set("cells.lease", "3s")
 }
 
 /// The cell `a` has `hosts`, and `b` and `c` one host each.
-fn federation(hosts: &[&str]) -> World {
+pub(crate) fn federation(hosts: &[&str]) -> World {
     let mut world = World::builder(1).latency(ms(5), ms(10)).build();
     world.start_cells(&[("a", hosts), ("b", &["b1"]), ("c", &["c1"])], configure).unwrap();
     world
 }
 
-fn on<T: Send + 'static, F>(world: &mut World, host: &str, act: impl FnOnce(Node) -> F) -> T
+pub(crate) fn on<T: Send + 'static, F>(
+    world: &mut World,
+    host: &str,
+    act: impl FnOnce(Node) -> F,
+) -> T
 where
     F: Future<Output = Result<T, CellError>> + Send + 'static,
 {
@@ -52,7 +56,7 @@ fn wait(world: &mut World, time: Duration) {
     world.run_for(time).unwrap();
 }
 
-fn alarms(world: &mut World, host: &str) -> String {
+pub(crate) fn alarms(world: &mut World, host: &str) -> String {
     world.on(host, async |node| format!("{:?}", node.host().alarms().await)).unwrap()
 }
 
@@ -452,110 +456,6 @@ fn a_global_voter_whose_disk_is_almost_full_does_not_count_for_a_stop() {
     assert_eq!(world.run_for(secs(5)).unwrap().on("a1", need).unwrap(), None);
     world.disk("c1").limit(world.disk("c1").bytes() + (1 << 20));
     assert!(world.on("a1", need).unwrap().is_some());
-}
-
-#[test]
-fn another_gateway_takes_over_if_the_active_one_reaches_no_other_cell() {
-    let mut world = federation(&["a1", "a2", "a3"]);
-    on(&mut world, "a1", async |node| node.cells().set_home("t", "a").await);
-    let active = on(&mut world, "a1", async |node| node.cells().status().await).gateway;
-    world.run_for(secs(5)).unwrap().partition([&active], ["b1", "c1"]).run_for(secs(20)).unwrap();
-    on(&mut world, &active, async |node| node.cells().tenant("t").put("k", "1").await);
-    assert!(alarms(&mut world, &active).contains("does not reach the global group, although"));
-}
-
-#[test]
-fn another_gateway_takes_over_if_the_active_one_misses_a_cell_without_a_global_vote() {
-    let mut world = federation(&["a1", "a2", "a3"]);
-    world.start_cell("d", &["d1"], VOTERS, configure).unwrap().run_for(secs(15)).unwrap();
-    on(&mut world, "a1", async |node| node.cells().set_home("t", "d").await);
-    let active = on(&mut world, "a1", async |node| node.cells().status().await).gateway;
-    world.partition([&active], ["d1"]).run_for(secs(15)).unwrap();
-    on(&mut world, &active, async |node| node.cells().tenant("t").put("k", "1").await);
-}
-
-#[test]
-fn a_removal_gives_the_global_vote_to_a_gateway_that_the_other_voters_reach() {
-    let mut world = federation(&["a1", "a2", "a3"]);
-    world.run_for(secs(5)).unwrap().crash("a1").partition(["a2"], ["b1", "c1"]);
-    let retire =
-        async |node: Node| catalogue(&node).global().unwrap().retire(&"a1".parse().unwrap()).await;
-    assert!(world.run_for(secs(10)).unwrap().on("a3", retire).unwrap().unwrap());
-}
-
-#[test]
-fn the_only_gateway_that_reaches_other_cells_may_not_stop() {
-    let mut world = federation(&["a1", "a2", "a3"]);
-    let is_needed = async |node: Node| {
-        let need = catalogue(&node).global().unwrap().need(&node.id().name).await;
-        (need.is_some(), node.host().objections().await.iter().any(|it| it.code == "needs_gateway"))
-    };
-    world.partition(["a1"], ["b1", "c1"]).run_for(secs(15)).unwrap();
-    assert_eq!(world.on("a3", is_needed).unwrap(), (false, false));
-    world.partition(["a2"], ["b1", "c1"]).run_for(secs(15)).unwrap();
-    assert_eq!(world.on("a3", is_needed).unwrap(), (true, true));
-}
-
-/// Returns the refusal to give the global vote of a1 to a2.
-fn refused_vote_for_a2(world: &mut World) -> String {
-    let set = async |node: Node| {
-        node.cells().set_voters(&["a--a2", "b--b1", "c--c1"].map(String::from)).await
-    };
-    world.run_for(secs(15)).unwrap().on("a1", set).unwrap().unwrap_err().to_string()
-}
-
-#[test]
-fn a_change_of_the_global_voters_is_refused_if_the_reserved_stops_would_end_its_majority() {
-    let mut world = federation(&["a1", "a2", "a3"]);
-    let hold =
-        async |node: Node| catalogue(&node).mark(&node.id().name, Mark::Stop, secs(600)).await;
-    ["a2", "b1"].into_iter().for_each(|host| world.on(host, hold).unwrap().unwrap());
-    let why = refused_vote_for_a2(&mut world);
-    assert!(why.contains("no majority") && why.contains("a--a2, b--b1"), "{why}");
-}
-
-#[test]
-fn a_gateway_that_does_not_reach_another_voter_gets_no_global_vote() {
-    let mut world = federation(&["a1", "a2", "a3"]);
-    let why = refused_vote_for_a2(world.run_for(secs(5)).unwrap().partition(["a2"], ["c1"]));
-    assert!(why.contains("does not reach c--c1"), "{why}");
-}
-
-#[test]
-fn each_cell_serves_its_tenants_while_the_link_between_two_regions_is_down() {
-    let mut world = federation(&["a1"]);
-    for host in HOSTS {
-        on(&mut world, host, async move |node| node.cells().set_home(host, &host[..1]).await);
-    }
-    for (one, other) in [("a1", "b1"), ("a1", "c1"), ("b1", "c1")] {
-        world
-            .heal()
-            .run_for(secs(10))
-            .unwrap()
-            .partition([one], [other])
-            .run_for(secs(10))
-            .unwrap();
-        for host in HOSTS {
-            on(&mut world, host, async move |node| node.cells().tenant(host).put("k", "1").await);
-        }
-    }
-}
-
-#[test]
-fn the_only_global_voter_that_a_cell_reaches_may_neither_stop_nor_lose_its_vote() {
-    let mut world = federation(&["a1"]);
-    world.start_cell("d", &["d1"], VOTERS, configure).unwrap().run_for(secs(15)).unwrap();
-    world.partition(["d1"], ["a1", "c1"]).run_for(secs(15)).unwrap();
-    let need = async |node: Node| catalogue(&node).global().unwrap().need(&node.id().name).await;
-    assert_eq!(world.on("a1", need).unwrap(), None);
-    let set =
-        async |node: Node| node.cells().set_voters(&["a--a1", "c--c1"].map(String::from)).await;
-    for why in [
-        world.on("b1", need).unwrap().unwrap(),
-        world.on("a1", set).unwrap().unwrap_err().to_string(),
-    ] {
-        assert!(why.contains("the cell d would reach no voter"), "{why}");
-    }
 }
 
 #[test]
