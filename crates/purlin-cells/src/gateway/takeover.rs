@@ -48,7 +48,9 @@ impl Gateway {
         let mut best_at = Instant::now();
         loop {
             sleep(CHECK_EVERY).await;
-            let better = if self.is_leader() { self.better_gateway().await } else { None };
+            // A gateway of an earlier release can be no worse than one that does not reach the global group.
+            let better =
+                if self.is_leader() { self.better_gateway(Some(usize::MAX)).await } else { None };
             match better {
                 None => best_at = Instant::now(),
                 Some(_) if self.failed_links().is_some() && best_at.elapsed() < BETTER_FOR => {}
@@ -90,7 +92,7 @@ impl Gateway {
     }
 
     pub(super) async fn disconnection_alarm(&self) -> Option<Alarm> {
-        let other = self.better_gateway().await.filter(|_| !self.is_confirmed())?;
+        let other = self.better_gateway(None).await.filter(|_| !self.is_confirmed())?;
         let text = format!(
             "this gateway does not reach the global group, although {other} does: check its links to other \
              cells, and whether its certificate is revoked"
@@ -103,7 +105,7 @@ impl Gateway {
     pub(super) async fn lacks_successor(&self) -> Option<String> {
         for pause in [Duration::ZERO, CONFIRM_AFTER] {
             sleep(pause).await;
-            let (own, others) = (self.failed_links()?, self.links_of_others().await);
+            let (own, others) = (self.failed_links()?, self.links_of_others(Some(0)).await);
             if others.is_empty()
                 || others.iter().any(|(_, it)| it.is_some_and(|failed| failed <= own))
             {
@@ -119,25 +121,25 @@ impl Gateway {
     }
 
     /// Returns the gateway of this cell with the fewest failed links, if it has fewer than this one.
-    async fn better_gateway(&self) -> Option<NodeName> {
+    async fn better_gateway(&self, assumed: Option<usize>) -> Option<NodeName> {
         if self.failed_links() == Some(0) {
             return None;
         }
-        let others = self.links_of_others().await.into_iter();
+        let others = self.links_of_others(assumed).await.into_iter();
         let (failed, other) = others.filter_map(|(node, it)| Some((it?, node))).min()?;
         self.failed_links().is_none_or(|own| failed < own).then_some(other)
     }
 
-    /// Returns [`Gateway::failed_links`] of the other gateways that reply. Empty while one runs an earlier release.
+    /// Returns [`Gateway::failed_links`] of the other gateways that reply, or `assumed` for one of an earlier release.
     #[purlin_macros::compiled_once]
-    async fn links_of_others(&self) -> Vec<(NodeName, Option<usize>)> {
+    async fn links_of_others(&self, assumed: Option<usize>) -> Vec<(NodeName, Option<usize>)> {
         let voters = self.group.status().into_iter().flat_map(|it| it.voters);
         let others = voters.filter(|it| it != self.group.node()).collect();
         let mut links = Vec::new();
         for (node, reply) in self.local.call_each(others, FAILED_LINKS, &(), REPLY_WITHIN).await {
             match reply {
                 Ok(failed) => links.push((node, failed)),
-                Err(MemberCallError::Call(CallError::NoMethod(_))) => return Vec::new(),
+                Err(MemberCallError::Call(CallError::NoMethod(_))) => links.push((node, assumed)),
                 Err(_) => {}
             }
         }
