@@ -69,7 +69,10 @@ pub(crate) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output
         return Err(Failure::NotDone(format!("{name} is {} already{advice}", target.state)));
     }
     let address = target.http_addr.as_deref().ok_or_else(|| {
-        Failure::NotDone(format!("{name} advertises no HTTP address: drain it by sending SIGTERM"))
+        let then = if args.remove { ", and then run `purlin forget`" } else { "" };
+        Failure::NotDone(format!(
+            "{name} advertises no HTTP address: drain it by sending SIGTERM{then}"
+        ))
     })?;
     let witness =
         if args.force || target.draining { None } else { find_witness(client, &name).await? };

@@ -49,6 +49,9 @@ pub const MESSAGE_BYTES_MAX: usize = 1024 * 1024;
 /// and all later ones get an error. No command is applied until an operator resumes the machine,
 /// which calls [`Machine::resumed`]. No member crashes, then or at a restart.
 ///
+/// A node whose machine has halted while a majority continues replaces its copy. Until then its reads and
+/// replies are wrong.
+///
 /// # Restart
 /// The state is rebuilt from the last snapshot and the later commands in the log, so every
 /// acknowledged command survives.

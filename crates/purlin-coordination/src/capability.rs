@@ -89,6 +89,7 @@ impl Capability for CoordinationCapability {
         (catalogue::WRITE_BACK_METHOD, Grant::Coordination),
         (catalogue::TOLERANCE_METHOD, Grant::Coordination),
         (catalogue::NEED_METHOD, Grant::Coordination),
+        (catalogue::CONTINUES_METHOD, Grant::Coordination),
         (catalogue::DIGEST_METHOD, Grant::Coordination),
         (catalogue::RECOVER_METHOD, Grant::Operations),
         ("raft.append", Grant::Vote),

@@ -11,7 +11,7 @@
 //! - `marks`: nodes that are about to stop or are being removed; `settings`: what the autopilot wants
 //! - [`plan`]: where replicas belong; `autopilot`: moves them; `moves`: lets a command wait for that
 //! - `global`: the global group of a federation
-//! - `digests`: compares the states of a group's members
+//! - `digests`: compares the states of a group's members; `halts`: replaces a copy that has halted alone
 
 mod autopilot;
 mod copy;
@@ -19,6 +19,7 @@ mod digests;
 mod founding;
 mod global;
 mod growth;
+mod halts;
 mod keeper;
 mod links;
 mod majority;
@@ -75,6 +76,7 @@ use crate::{
 pub(crate) use self::{
     digests::DIGEST_METHOD,
     global::{NEED_METHOD, TOLERANCE_METHOD},
+    halts::CONTINUES_METHOD,
     links::LINKS_METHOD,
     settings::AUTOPILOT_KEY,
     survey::{RECOVER_METHOD, SURVEY_METHOD, voters_of_main},
@@ -204,6 +206,7 @@ impl Catalogue {
         raft.set_registrar(Box::new(founding::Hooks(Arc::downgrade(&catalogue.0))));
         catalogue.serve_surveys()?;
         catalogue.serve_global()?;
+        catalogue.serve_halts()?;
         catalogue.serve_links()?;
         catalogue.serve_write_back()?;
         Ok(catalogue)
@@ -239,6 +242,7 @@ impl Catalogue {
                     () = Box::pin(catalogue.pilot()) => {}
                     () = Box::pin(catalogue.pilot_global()) => {}
                     () = Box::pin(catalogue.follow_main()) => {}
+                    () = Box::pin(catalogue.replace_halted_copies()) => {}
                     () = catalogue.0.digests.compare() => {}
                 }
             };

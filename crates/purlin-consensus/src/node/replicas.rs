@@ -367,6 +367,12 @@ impl Raft {
         recovery::mark_excluded(&log.group(id)).await
     }
 
+    /// Deletes this node's copy of `name`, which then joins as a new member. A majority must work without it.
+    #[purlin_macros::compiled_once]
+    pub async fn discard(&self, name: &str) -> Result<(), super::GroupError> {
+        self.reopen(group_id(name), ReopenMode::Discard).await
+    }
+
     /// Carries out this node's part in the recovery of each of `groups`.
     #[purlin_macros::compiled_once]
     pub async fn recover_all(

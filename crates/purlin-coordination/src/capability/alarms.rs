@@ -16,10 +16,22 @@ pub(super) fn of(running: &Running) -> Vec<Alarm> {
         let text = format!("the file of group {name} is damaged on this node: {why}");
         Some(Alarm::error("damaged_rows", text))
     }));
-    let led = statuses.iter().filter(|status| status.role == Role::Leader);
-    alarms.extend(led.filter_map(|status| refusal(raft, status)).take(ITEMS_MAX));
+    let refusals = statuses.iter().filter_map(|status| match status.role {
+        Role::Leader => refusal(raft, status),
+        _ => halted_follower(status),
+    });
+    alarms.extend(refusals.take(ITEMS_MAX));
     alarms.extend(running.catalogue.alarms());
     alarms
+}
+
+/// A machine that is not deterministic can halt on only some members.
+fn halted_follower(status: &GroupStatus) -> Option<Alarm> {
+    let (name, (index, why)) = (&status.name, status.halted.as_ref()?);
+    let text = format!(
+        "this follower of group {name} has halted at entry {index} ({why:.200}): resume the group only if all members have"
+    );
+    Some(Alarm::error("group", text))
 }
 
 /// Says why a group that this node leads with a majority refuses writes.

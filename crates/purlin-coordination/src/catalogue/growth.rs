@@ -49,8 +49,9 @@ impl Catalogue {
         &self,
         growth: &mut Growth,
         outdated: Vec<String>,
+        is_starting: bool,
     ) -> Vec<String> {
-        let (copy, mut groups) = (self.copy(), self.growing_groups());
+        let (copy, mut groups) = (self.copy(), self.growing_groups(is_starting));
         groups.extend(outdated);
         let position =
             |group: &String| (group.clone(), copy.groups.get(group).map(|it| it.position));
@@ -64,8 +65,8 @@ impl Catalogue {
         if since.elapsed() < STALLED_AFTER { groups } else { Vec::new() }
     }
 
-    /// Lists the groups that lack a voter which this node can be.
-    fn growing_groups(&self) -> Vec<String> {
+    /// Lists the groups that lack a voter which this node can be. A program that is starting may still open its own.
+    fn growing_groups(&self, is_starting: bool) -> Vec<String> {
         let (me, raft, copy, wanted) = (&self.0.me, &self.0.raft, self.copy(), self.wanted());
         if !self.0.rpc.rpc().authorizer().allows(me, Action::Vote) {
             return Vec::new();
@@ -81,7 +82,7 @@ impl Catalogue {
                 let size = sizes.and_then(|it| (it.wanted)(group));
                 size.is_some_and(|size| record.voters.len() < size)
             }
-            _ => is_growing(group) && raft.is_open(group),
+            _ => is_growing(group) && (is_starting || raft.is_open(group)),
         };
         let lacking = copy.groups.iter().filter(|(_, it)| !it.voters.contains_key(me));
         let others = lacking.filter(|(group, it)| is_expected(group, it)).map(|it| it.0.clone());

@@ -7,7 +7,8 @@
 //! | is another, or missing | replies, or may be elected | not ready |
 //! | is another, or missing | can never be elected | ready until a recovery, and the group is reported as lost |
 //!
-//! A learner and a user's group that this node has not opened do not count.
+//! A learner does not count. A user's group counts from the moment that it is opened. If its log is missing, the node
+//! waits 5 s for that, and is then ready with an error, because the program may open it only for a request.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +16,10 @@ use std::{
     time::Duration,
 };
 
-use purlin_consensus::node::{Replica, VoteState};
+use purlin_consensus::{
+    Raft,
+    node::{Replica, VoteState},
+};
 use purlin_core::{NodeName, sabotage};
 use purlin_host::Alarm;
 use tokio::time::{Instant, timeout};
@@ -26,6 +30,8 @@ use super::{Catalogue, MAIN, growth::Growth, label};
 const CHECK_WITHIN: Duration = Duration::from_secs(1);
 /// How long an intact log waits for a leader before the node is ready without one. It covers an election.
 const LEADER_WITHIN: Duration = Duration::from_secs(3);
+/// How long a program has after its start to open its groups.
+const OPEN_WITHIN: Duration = Duration::from_secs(5);
 /// How long a readiness probe waits for the check that is under way.
 const PROBE_WAIT: Duration = Duration::from_millis(1_500);
 /// How long a node has had all its votes again before it gets leaderships.
@@ -45,6 +51,10 @@ pub(super) struct Votes {
     lost: Vec<String>,
     /// The groups that are about to give this node a vote. Empty once it has been ready, until a recovery.
     pub(super) expected: Vec<String>,
+    /// The groups that were skipped because they were not open. This result is outdated once one of them is.
+    skipped: Vec<String>,
+    /// The users' groups whose log stays missing until the program opens them.
+    unopened: Vec<String>,
 }
 
 /// What one check passes to the next.
@@ -52,6 +62,7 @@ pub(super) struct Votes {
 pub(super) struct VoteChecks {
     /// Once `main` has answered: this node's log of it, or `None` if it was no member.
     main: Option<Option<u64>>,
+    first_at: Option<Instant>,
     growth: Growth,
     /// Since when each group with an intact log has had no leader to compare that log with.
     waiting_since: BTreeMap<String, Instant>,
@@ -69,12 +80,18 @@ impl Votes {
             && self.expected.is_empty()
     }
 
-    fn unready_reason(&self) -> Option<String> {
+    fn opened_since(&self, raft: &Raft) -> Option<&String> {
+        self.skipped.iter().find(|group| raft.is_open(group))
+    }
+
+    fn unready_reason(&self, raft: &Raft) -> Option<String> {
         match (&self.missing[..], &self.behind[..]) {
             _ if !self.is_checked => {
                 Some("this node has not read the catalogue of groups yet".to_owned())
             }
-            ([], []) if self.expected.is_empty() => None,
+            ([], []) if self.expected.is_empty() => {
+                self.opened_since(raft).map(|it| format!("this node has just opened group {it}"))
+            }
             ([], []) => {
                 Some(format!("this node is about to get a vote in {}", label(&self.expected)))
             }
@@ -99,6 +116,13 @@ impl Votes {
             );
             alarms.push(Alarm::warning("empty_voter", text));
         }
+        if !self.unopened.is_empty() {
+            let text = format!(
+                "{me} lost its log of {}, and gets a new copy only when its program opens the group: stop no other voter",
+                label(&self.unopened)
+            );
+            alarms.push(Alarm::error("empty_voter", text));
+        }
         if !self.lost.is_empty() {
             let text = format!(
                 "most voters of {} have lost their logs, so it refuses requests and does not start empty: \
@@ -121,16 +145,15 @@ impl Catalogue {
         if !self.may_use_main() || sabotage::is_active("ready-before-votes") {
             return None;
         }
-        let mut votes = self.0.votes.subscribe();
-        drop(
-            timeout(
-                PROBE_WAIT,
-                votes
-                    .wait_for(|it| it.is_checked && it.behind.is_empty() && it.expected.is_empty()),
-            )
-            .await,
-        );
-        let reason = self.0.votes.borrow().unready_reason();
+        let (mut votes, raft) = (self.0.votes.subscribe(), &self.0.raft);
+        let is_decided = |it: &Votes| {
+            it.is_checked
+                && it.opened_since(raft).is_none()
+                && it.behind.is_empty()
+                && it.expected.is_empty()
+        };
+        drop(timeout(PROBE_WAIT, votes.wait_for(is_decided)).await);
+        let reason = self.0.votes.borrow().unready_reason(raft);
         if reason.is_some() {
             return self.unopened_reason().or(reason);
         }
@@ -163,12 +186,22 @@ impl Catalogue {
         let replicas = raft.stored_replicas(&groups);
         let log = |group: &str| replicas.get(group).map(|it| it.log);
         let recorded = |group: &str| copy.groups.get(group)?.voters.get(me).copied();
-        let waiting = BTreeSet::from_iter(before.behind.iter().chain(&before.missing));
+        let waiting =
+            BTreeSet::from_iter(before.behind.iter().chain(&before.missing).chain(&before.skipped));
+        let is_starting = checks.first_at.get_or_insert_with(Instant::now).elapsed() < OPEN_WITHIN;
+        let mut votes = Votes { is_checked: true, ..Votes::default() };
         groups.retain(|group| match recorded(group) {
             _ if group == MAIN => {
                 checks.main.is_none_or(|known| known.is_some() && known != log(MAIN))
             }
-            _ if !self.open_group(group) => false,
+            recorded if !self.open_group(group) => {
+                let is_missing = recorded.is_some() && recorded != log(group);
+                // An intact group that a request opens later must not make all its nodes unready at once.
+                votes.skipped.extend((is_missing || is_starting).then(|| group.clone()));
+                let list = if is_starting { &mut votes.missing } else { &mut votes.unopened };
+                list.extend((is_missing && self.owner(group).is_none()).then(|| group.clone()));
+                false
+            }
             None => log(group).is_none(),
             recorded => recorded != log(group) || !before.is_checked || waiting.contains(group),
         });
@@ -182,8 +215,7 @@ impl Catalogue {
         let (asked_at, mut waiting_since) =
             (Instant::now(), std::mem::take(&mut checks.waiting_since));
         let states = raft.restore_votes(&groups, CHECK_WITHIN).await;
-        let (mut votes, mut leaderless, mut outdated) =
-            (Votes { is_checked: true, ..Votes::default() }, Vec::new(), Vec::new());
+        let (mut leaderless, mut outdated) = (Vec::new(), Vec::new());
         for (group, state) in groups.into_iter().zip(states) {
             let is_intact = match recorded(&group) {
                 None if group == MAIN => {
@@ -242,7 +274,8 @@ impl Catalogue {
             (checks.growth, checks.settled_with) = (Growth::default(), None);
         }
         if !is_excluded && checks.settled_with != Some(opener_count) {
-            votes.expected = Box::pin(self.expected_votes(&mut checks.growth, outdated)).await;
+            votes.expected =
+                Box::pin(self.expected_votes(&mut checks.growth, outdated, is_starting)).await;
             checks.settled_with = votes.is_settled().then_some(opener_count);
         }
         self.0.votes.send_if_modified(|known| {

@@ -121,12 +121,32 @@ fn the_states_of_a_machine_that_has_not_opted_in_are_not_compared() {
 }
 
 #[test]
-fn a_halted_machine_is_an_error_with_its_reason() {
+fn each_member_of_a_halted_machine_raises_an_error_with_its_reason() {
     let alarms = alarms_after::<InMemory<true>>(true);
-    assert!(
-        matches!(&alarms[..], [one] if one.contains("refuses writes") && one.contains("a bad command")),
+    let count = |text| alarms.iter().filter(|it| it.contains(text)).count();
+    assert_eq!(
+        ["refuses writes", "this follower", "a bad command"].map(count),
+        [1, 2, 3],
         "{alarms:?}"
     );
+}
+
+#[test]
+fn a_lost_log_of_a_users_group_counts_before_the_group_is_opened_and_right_after() {
+    let mut world = with_spares(&["d"]);
+    let open = async |node: Node| {
+        drop(node.raft().unwrap().group::<InMemory<false>>("own", &names("b c d")).await.unwrap());
+        catalogue(&node).unready_reason().await
+    };
+    let reason = async |node: Node| catalogue(&node).unready_reason().await;
+    ["b", "c", "d"].into_iter().for_each(|name| drop(world.on(name, open).unwrap()));
+    world.run_for(secs(5)).unwrap().crash("d").lose_disk("d").restart("d").unwrap();
+    assert!(world.run_for(secs(3)).unwrap().on("d", reason).unwrap().is_some());
+    assert_eq!(world.run_for(secs(8)).unwrap().on("d", reason).unwrap(), None);
+    assert!(alarms(&mut world).concat().contains("only when its program opens the group"));
+    assert!(world.crash("c").on("d", open).unwrap().is_some());
+    drop(world.restart("c").unwrap().on("c", open).unwrap());
+    assert_eq!(world.run_for(secs(15)).unwrap().on("d", reason).unwrap(), None);
 }
 
 #[test]

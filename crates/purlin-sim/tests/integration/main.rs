@@ -14,6 +14,7 @@ mod founders;
 mod full_disks;
 mod gateway_links;
 mod guards;
+mod halts;
 mod history;
 mod job_service;
 mod lost_writes;
