@@ -164,28 +164,6 @@ async fn check_once(
     Err(not_safe(name, &why))
 }
 
-/// Explains why `group` must not get these `voters`, if the stops that are reserved would then end its majority.
-pub(crate) async fn conflicting_hold(
-    node: &ClusterHost,
-    group: &str,
-    voters: &BTreeSet<NodeName>,
-) -> Option<String> {
-    let catalogue = node.service::<CoordinationCapability>().catalogue()?;
-    let (marks, view) = (catalogue.known_marks(REPLY_TIMEOUT).await, node.cluster().view());
-    let runs = |name: &NodeName| view.get(name).is_some_and(|it| it.is_reachable());
-    let held =
-        BTreeSet::from_iter(held(&marks, u64::MAX).filter(|it| voters.contains(it) && runs(it)));
-    let remaining = voters.difference(&held).filter(|it| runs(it)).count();
-    (!held.is_empty() && remaining * 2 <= voters.len()).then(|| {
-        format!(
-            "a hold has reserved the stop of {}, and group {group} would then have {remaining} of {} voters: choose \
-             other voters, or wait until the hold has ended",
-            Vec::from_iter(held.iter().map(NodeName::as_str)).join(", "),
-            voters.len()
-        )
-    })
-}
-
 /// Ends the hold of `name`. Returns whether it had one.
 pub(crate) async fn release_stop(
     node: &ClusterHost,

@@ -7,7 +7,7 @@
 //! - `founding`: no group starts empty while a record of it exists; `write_back`: also after a recovery
 //! - `votes`: which of this node's votes are not restored, for readiness; `growth`: which it is about to get
 //! - `survey`: asks the members for their logs; `majority` and `recovery` draw pure conclusions from it
-//! - `links`: tests the links that a stop relies on
+//! - `links`: tests the links that a stop relies on; `new_voters`: checks an operator's choice
 //! - `marks`: nodes that are about to stop or are being removed; `settings`: what the autopilot wants
 //! - [`plan`]: where replicas belong; `autopilot`: moves them; `moves`: lets a command wait for that
 //! - `global`: the global group of a federation
@@ -25,6 +25,7 @@ mod links;
 mod majority;
 mod marks;
 mod moves;
+mod new_voters;
 pub mod plan;
 mod record;
 mod recovery;

@@ -197,3 +197,16 @@ fn a_hold_ends_with_the_removal_of_its_node() {
     let (code, text) = run(&cluster, 1, "safe-to-stop n2");
     assert!(code == Some(1) && !text.contains("n3"), "{text}");
 }
+
+#[test]
+fn a_voter_leaves_main_only_without_a_conflicting_hold_and_waits_for_the_other_groups() {
+    let cluster = filled(3);
+    wait_for(&cluster, 1, "safe-to-stop n1 --hold 5m", 0, "reserved");
+    let (code, text) = run(&cluster, 2, "raft leave main");
+    assert!(code == Some(1) && text.contains("reserved the stop of n1"), "{text}");
+    wait_for(&cluster, 1, "safe-to-stop n1 --release", 0, "");
+    let (code, text) = run(&cluster, 2, "raft leave main");
+    assert_eq!(code, Some(0), "{text}");
+    let (_, members) = run(&cluster, 1, "raft members purlin.events.default");
+    assert!(members.contains("n3") && !members.contains("n2    yes"), "{members}");
+}

@@ -32,7 +32,7 @@ use purlin_host::GroupMembers;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use crate::{groups, removal, stops};
+use crate::{groups, removal};
 
 /// The timeout of a leadership transfer and of other short management requests.
 const TRANSFER_WITHIN: Duration = Duration::from_secs(10);
@@ -97,21 +97,35 @@ async fn members(
     let done = !request.dry_run;
     if done {
         let Members { voters, learners } = &members;
-        if let Some(why) = Box::pin(stops::conflicting_hold(context.host(), &group, voters)).await {
-            return Err(manage_problem(ManageError::Refused(why)));
-        }
-        let deadline = Instant::now() + MEMBERS_WITHIN;
-        raft.set_members(&group, voters, learners, MEMBERS_WITHIN).await.map_err(manage_problem)?;
-        let catalogue = context.host().service::<CoordinationCapability>().catalogue();
-        if let Some(catalogue) = catalogue.filter(|_| group == MAIN) {
-            let followed = catalogue.wait_for_moves(Some(GroupMembers::Main), deadline).await;
-            followed.map_err(|it| unfinished_problem("main has its new voters", it))?;
-        }
+        let change = raft.set_members(&group, voters, learners, MEMBERS_WITHIN);
+        change_voters(&context, &group, voters, change).await?;
     }
     let names = members.voters.union(&members.learners);
     let zones = placement::zones(&context.host().cluster().view(), names);
     let members = Some(RaftMembersReport::new(group, &members, &zones, done));
     Ok(Json(RaftGroupsReport { members, ..groups::here(context.host()) }))
+}
+
+/// Checks `voters`, makes the `change` that gives them to `group`, and waits for the groups that follow it.
+async fn change_voters(
+    context: &Context,
+    group: &str,
+    voters: &BTreeSet<NodeName>,
+    change: impl Future<Output = Result<(), ManageError>>,
+) -> Result<(), Problem> {
+    let catalogue = context.host().service::<CoordinationCapability>().catalogue();
+    if let Some(catalogue) = catalogue
+        && let Some(why) = catalogue.voters_refusal(group, voters).await
+    {
+        return Err(manage_problem(ManageError::Refused(why)));
+    }
+    let deadline = Instant::now() + MEMBERS_WITHIN;
+    change.await.map_err(manage_problem)?;
+    if let Some(catalogue) = catalogue.filter(|_| group == MAIN) {
+        let followed = catalogue.wait_for_moves(Some(GroupMembers::Main), deadline).await;
+        followed.map_err(|it| unfinished_problem("main has its new voters", it))?;
+    }
+    Ok(())
 }
 
 /// Refuses a change that this node could only send to a leader that is cut off or frozen. That request would wait
@@ -185,7 +199,12 @@ async fn leave(
     ManageRequest { context, raft, request }: ManageRequest<RaftLeaveRequest>,
 ) -> Result<Json<RaftGroupsReport>, Problem> {
     check_own_members(&context, &request.group)?;
-    raft.leave(&request.group, MEMBERS_WITHIN).await.map_err(manage_problem)?;
+    let mut voters = raft.status_of(&request.group).map(|it| it.voters).unwrap_or_default();
+    let change = raft.leave(&request.group, MEMBERS_WITHIN);
+    match voters.remove(&context.host().cluster().node().name) {
+        true => change_voters(&context, &request.group, &voters, change).await?,
+        false => change.await.map_err(manage_problem)?,
+    }
     Ok(Json(groups::here(context.host())))
 }
 

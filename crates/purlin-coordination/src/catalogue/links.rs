@@ -1,8 +1,8 @@
-//! Tests the links between the voters that remain after a stop.
+//! Tests the links between the voters that remain after a stop or a change of members.
 //!
 //! A survey has only the failures that the transport has noticed, which takes some seconds.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use purlin_consensus::node::Replica;
 use purlin_core::NodeName;
@@ -11,8 +11,8 @@ use purlin_net::rpc::{Method, ServeError};
 use super::{Catalogue, MAIN, Survey, plan::Names, survey::SURVEY_WITHIN};
 
 pub(crate) const LINKS_METHOD: &str = "purlin-catalogue.links";
-/// Lists those of the named nodes that vote in a group of the receiver, and do not reply to it.
-const LINKS: Method<Names, Names> = Method::new(LINKS_METHOD);
+/// Lists those of the named nodes that do not reply to the receiver. With the flag, it calls only the voters of its groups.
+const LINKS: Method<(Names, bool), Names> = Method::new(LINKS_METHOD);
 const LINKS_WITHIN: Duration = SURVEY_WITHIN.saturating_mul(2);
 
 fn voters(replica: &Replica) -> impl Iterator<Item = &NodeName> {
@@ -21,7 +21,7 @@ fn voters(replica: &Replica) -> impl Iterator<Item = &NodeName> {
 
 impl Catalogue {
     pub(super) fn serve_links(&self) -> Result<(), ServeError> {
-        self.serve(LINKS, |it, nodes| async move { Ok(it.unreachable_voters(&nodes).await) })
+        self.serve(LINKS, |it, request| async move { Ok(it.unreachable(request).await) })
     }
 
     /// Lets the other voters of the groups of `stopping` call each other, and adds their failures to `survey`.
@@ -33,13 +33,7 @@ impl Catalogue {
                 nodes.insert(node.clone());
             }
         }
-        let others = nodes.iter().filter(|it| **it != self.0.me).cloned().collect();
-        let (replies, own) = tokio::join!(
-            self.0.rpc.call_each(others, LINKS, &nodes, LINKS_WITHIN),
-            self.unreachable_voters(&nodes)
-        );
-        let replies = replies.into_iter().filter_map(|(node, reply)| Some((node, reply.ok()?)));
-        for (node, missed) in replies.chain([(self.0.me.clone(), own)]) {
+        for (node, missed) in self.missed_nodes(nodes, true).await {
             for replica in survey.replicas.entry(node).or_default().values_mut() {
                 for (voter, _, is_linked) in replica.voters.iter_mut().flatten() {
                     *is_linked &= !missed.contains(voter);
@@ -48,9 +42,25 @@ impl Catalogue {
         }
     }
 
-    async fn unreachable_voters(&self, among: &Names) -> Names {
-        let mut nodes = Names::from_iter(self.0.raft.replicas().values().flat_map(voters).cloned());
-        nodes.retain(|it| among.contains(it));
+    /// Lets `nodes` and this node call `nodes`, and returns what each has missed. One of an earlier release is absent.
+    pub(super) async fn missed_nodes(
+        &self,
+        nodes: Names,
+        only_voters: bool,
+    ) -> BTreeMap<NodeName, Names> {
+        let others = nodes.iter().filter(|it| **it != self.0.me).cloned().collect();
+        let request = (nodes, only_voters);
+        let (replies, own) = tokio::join!(
+            self.0.rpc.call_each(others, LINKS, &request, LINKS_WITHIN),
+            self.unreachable(request.clone())
+        );
+        let replies = replies.into_iter().filter_map(|(node, reply)| Some((node, reply.ok()?)));
+        replies.chain([(self.0.me.clone(), own)]).collect()
+    }
+
+    async fn unreachable(&self, (mut nodes, only_voters): (Names, bool)) -> Names {
+        let own = Names::from_iter(self.0.raft.replicas().values().flat_map(voters).cloned());
+        nodes.retain(|it| !only_voters || own.contains(it));
         let survey = self.survey_of(Some(nodes.clone()), vec![MAIN.to_owned()]).await;
         nodes.retain(|it| !survey.has_reply(it));
         nodes

@@ -699,3 +699,18 @@ fn a_voter_of_another_recovery_does_not_keep_a_group_from_growing() {
     world.restart("d").unwrap().run_for(secs(15)).unwrap().lose_disk("b").restart("b").unwrap();
     assert_eq!(later_voters(&mut world, "main"), names("a b"));
 }
+
+#[test]
+fn new_voters_are_refused_if_their_links_or_disks_leave_no_majority() {
+    let mut world = with_spares(&["d"]);
+    let refusal = |world: &mut World, voters: &'static str| {
+        let check =
+            async move |node: Node| catalogue(&node).voters_refusal("main", &names(voters)).await;
+        world.on("a", check).unwrap().unwrap_or_default()
+    };
+    assert_eq!(refusal(&mut world, "b d"), "");
+    assert!(refusal(world.partition(["b"], ["d"]), "b d").contains("links between b, d"));
+    assert_eq!(refusal(&mut world, "b c d"), "");
+    world.disk("c").limit(world.disk("c").bytes() + (1 << 20));
+    assert!(refusal(world.run_for(secs(3)).unwrap(), "a c").contains("disk of c"));
+}
