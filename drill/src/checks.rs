@@ -174,7 +174,7 @@ pub(crate) fn of_cluster(
     let mut found = Findings(of_streams(events));
     let orders: BTreeSet<u64> = events.iter().filter_map(|it| number_in(&it.id, "order")).collect();
     of_outcomes(record, ("orders", &record.orders), &orders, &mut found);
-    of_sagas(&orders, report, &mut found);
+    of_sagas(record, &orders, report, &mut found);
     of_consumers(record, effects, &orders, report, &mut found);
     of_customers(record, events, &mut found);
     found.0
@@ -223,12 +223,19 @@ fn of_outcomes(
     found.add(Violation::RefusedButDone, what, refused);
 }
 
-fn of_sagas(orders: &BTreeSet<u64>, report: &Report, found: &mut Findings) {
+fn of_sagas(record: &Record, orders: &BTreeSet<u64>, report: &Report, found: &mut Findings) {
     let Report { sagas, reserved, counted, indexed, .. } = report;
+    let is_in_lost_period = |order: &&u64| match record.orders.get(order) {
+        Some(Outcome::Done(at)) => overlaps(&record.recovered, &(*at..*at)),
+        _ => false,
+    };
+    let (in_lost_period, others): (Vec<u64>, Vec<u64>) =
+        orders.iter().filter(|it| !sagas.contains_key(it)).partition(is_in_lost_period);
+    found.add(Violation::EventWithoutJob, "orders", others.into_iter());
     found.add(
         Violation::EventWithoutJob,
-        "orders",
-        orders.iter().filter(|it| !sagas.contains_key(it)),
+        "orders just before a recovery",
+        in_lost_period.into_iter(),
     );
     found.add(Violation::UnfinishedJob, "sagas", sagas.iter().filter(|(_, it)| *it != "completed"));
     let completed = || sagas.iter().filter(|(_, it)| *it == "completed").map(|(order, _)| order);

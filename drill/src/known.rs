@@ -77,6 +77,7 @@ pub const KNOWN: &[Known] = &[
         signs: &[
             (Violation::JobWithoutEffect, ""),
             (Violation::EffectWithoutEvent, ""),
+            (Violation::EventWithoutJob, "just before a recovery"),
             (Violation::CountedTwice, "booked orders"),
             (Violation::Outage, "has missed the positions"),
         ],
