@@ -483,6 +483,12 @@ impl Engine {
         self.0.disk_space.has_space() && !self.rows().is_some_and(RowStore::lacks_space)
     }
 
+    /// Estimates the disk space of another copy: the stored state, and the log that it may be built from.
+    pub(crate) async fn copy_bytes(&self) -> u64 {
+        let stored = self.0.snapshots.stored_bytes().await;
+        stored + stored.min(self.0.config.snapshot_every_bytes)
+    }
+
     /// Waits until a command is refused here because the disk is full.
     ///
     /// # Cancel safety

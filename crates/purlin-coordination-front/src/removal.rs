@@ -326,6 +326,10 @@ async fn remove_from_group(
         available.retain(|it| !marks.contains_key(&(it.clone(), Mark::Stop)));
         available
             .retain(|it| staying.contains(it) || !marks.contains_key(&(it.clone(), Mark::Removal)));
+        if needs_successor(&staying) && !available.is_subset(&staying) {
+            let placed_as = if is_on_all_voters(node, &group.name) { MAIN } else { &group.name };
+            available = &available - &(&catalogue.nodes_without_space(placed_as).await - &staying);
+        }
         // A down node has no vote to lose, so its removal cannot make the group worse.
         if view.get(name).is_some_and(|it| it.is_reachable()) {
             let asked = catalogue.survey_of(Some(&staying & &available), vec![group.name.clone()]);
@@ -345,6 +349,8 @@ async fn remove_from_group(
         && group.leader.as_deref() == Some(name.as_str())
         && let Some(next_leader) = staying.intersection(&available).next()
     {
+        // A refusal after the transfer would leave the group with a leader that lacks links.
+        check_any_has_majority(node, &group.name, &choices).await?;
         match raft.transfer(&group.name, next_leader, RETRY_FOR).await {
             // Another removal has taken that vote. The change below reports it.
             Err(ManageError::Refused(why)) if why.ends_with(Raft::NO_VOTER) => {}
@@ -352,7 +358,7 @@ async fn remove_from_group(
         }
     }
     let mut refusal = ManageError::Refused(format!(
-        "group {} {NO_MAJORITY} without {name}: add a node, or forget its down voters first, or repair their full or damaged disks, or wait until a hold has ended",
+        "group {} {NO_MAJORITY} without {name}: add a node with enough disk space, or forget its down voters first, or repair their full or damaged disks, or wait until a hold has ended",
         group.name
     ));
     for voters in choices {
@@ -379,6 +385,25 @@ async fn remove_from_group(
         }
     }
     Err(refusal)
+}
+
+/// Refuses with the reason of the last of `choices`, unless one of them would have a majority.
+async fn check_any_has_majority(
+    node: &ClusterHost,
+    group: &str,
+    choices: &[BTreeSet<NodeName>],
+) -> Result<(), ManageError> {
+    let Some(catalogue) = node.service::<CoordinationCapability>().catalogue() else {
+        return Ok(());
+    };
+    let mut result = Ok(());
+    for voters in choices {
+        match catalogue.voters_refusal(group, voters, RETRY_FOR).await {
+            Some(why) => result = Err(ManageError::Refused(why)),
+            None => return Ok(()),
+        }
+    }
+    result
 }
 
 /// Whether each voter of `main` is expected to run `group`, so that a refusal suggests a fault.

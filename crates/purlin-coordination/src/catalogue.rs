@@ -7,7 +7,7 @@
 //! - `founding`: no group starts empty while a record of it exists; `write_back`: also after a recovery
 //! - `votes`: which of this node's votes are not restored, for readiness; `growth`: which it is about to get
 //! - `survey`: asks the members for their logs; `majority` and `recovery` draw pure conclusions from it
-//! - `links`: tests the links that a stop relies on; `new_voters`: checks an operator's choice
+//! - `links`: tests the links that a stop relies on; `new_voters`: checks an operator's choice; `space`: whether copies fit
 //! - `marks`: nodes that are about to stop or are being removed; `settings`: what the autopilot wants
 //! - [`plan`]: where replicas belong; `autopilot`: moves them; `moves`: lets a command wait for that
 //! - `global`: the global group of a federation
@@ -31,6 +31,7 @@ mod record;
 mod recovery;
 mod second_founding;
 mod settings;
+mod space;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -80,6 +81,7 @@ pub(crate) use self::{
     halts::CONTINUES_METHOD,
     links::LINKS_METHOD,
     settings::AUTOPILOT_KEY,
+    space::SPACE_METHOD,
     survey::{RECOVER_METHOD, SURVEY_METHOD, voters_of_main},
     write_back::WRITE_BACK_METHOD,
 };
@@ -209,6 +211,7 @@ impl Catalogue {
         catalogue.serve_global()?;
         catalogue.serve_halts()?;
         catalogue.serve_links()?;
+        catalogue.serve_space()?;
         catalogue.serve_write_back()?;
         Ok(catalogue)
     }
@@ -280,6 +283,12 @@ impl Catalogue {
         let copy = self.copy();
         let own = copy.groups.iter().filter(|(group, _)| self.owner(group) == owner);
         own.map(|(group, it)| (group.clone(), it.voters.keys().cloned().collect())).collect()
+    }
+
+    /// Lists the voters of `group` in this node's copy.
+    #[must_use]
+    pub fn recorded_voters(&self, group: &str) -> Vec<NodeName> {
+        self.copy().groups.get(group).into_iter().flat_map(|it| it.voters.keys()).cloned().collect()
     }
 
     /// Returns the number of recoveries that this node's log of `group` has been through.

@@ -161,7 +161,7 @@ impl Engine {
             true => Ok(()),
             false => Err(ChangeError::Refused(format!(
                 "the new voters would have no majority, so writes would stop: bring back or remove \
-                 {} first",
+                 {} first, or repair the links of the leader",
                 silent.join(", ")
             ))),
         }

@@ -31,7 +31,7 @@ impl Raft {
     ///
     /// # Errors
     /// [`ManageError`]. Refused if this node is the only voter. Such a group must be
-    /// [ended](Raft::end).
+    /// [ended](Raft::end). Also refused if the other voters would have no majority.
     ///
     /// # Guarantees
     /// Nothing is deleted until the removal is committed. The node can be added again later.
@@ -46,7 +46,12 @@ impl Raft {
         if group_state.engine().is_none() && !log.groups().contains(&GroupId(id)) {
             return Err(ManageError::NoGroup(name.to_owned()));
         }
-        self.manage(name, ManageRequest::Leave { name: self.0.me.clone() }, within).await?;
+        let mut voters = self.status_of(name).map(|it| it.voters).unwrap_or_default();
+        let left = match voters.remove(&self.0.me) {
+            true => self.check_new_voters(name, &voters, within).await?,
+            false => within,
+        };
+        self.manage(name, ManageRequest::Leave { name: self.0.me.clone() }, left).await?;
         let _guard = self.0.opening.lock().await;
         let mut running = self.0.groups.read().get(&id).cloned().ok_or_else(stopped)?;
         let engine = running.group_state.leave();

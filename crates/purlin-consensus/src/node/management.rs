@@ -298,7 +298,7 @@ impl Raft {
     /// # Errors
     /// [`ManageError`]. [`ManageError::outcome`] says whether the change may have been made.
     /// Calling again with the same members completes a partial change. The change is refused if no
-    /// majority of `voters` replies to the leader.
+    /// majority of `voters` replies to the leader, or if their holds, disks or links leave none.
     ///
     /// # Cancel safety
     /// If the future is dropped, the change may be partly done. Call again.
@@ -312,7 +312,25 @@ impl Raft {
         learners: &BTreeSet<NodeName>,
         within: Duration,
     ) -> Result<(), ManageError> {
-        self.replace_members(name, None, voters, learners, within).await
+        let left = self.check_new_voters(name, voters, within).await?;
+        self.replace_members(name, None, voters, learners, left).await
+    }
+
+    /// Asks the registrar whether `voters` would have a majority, and returns what is left of `within`.
+    #[purlin_macros::compiled_once]
+    pub(super) async fn check_new_voters(
+        &self,
+        name: &str,
+        voters: &BTreeSet<NodeName>,
+        within: Duration,
+    ) -> Result<Duration, ManageError> {
+        let Some(registrar) = self.0.registrar.get() else { return Ok(within) };
+        let started = tokio::time::Instant::now();
+        match tokio::time::timeout(within, registrar.voters_refusal(name, voters, within)).await {
+            Ok(None) => Ok(within.saturating_sub(started.elapsed())),
+            Ok(Some(why)) => Err(ManageError::Refused(why)),
+            Err(_elapsed) => Err(ManageError::NoQuorum(name.to_owned())),
+        }
     }
 
     /// The refusal of [`Raft::replace_members`] for a group with other members.

@@ -30,7 +30,7 @@ pub const LAG_MAX: u64 = 1_000;
 const GROUPS_AT_ONCE: usize = 256;
 const CONFIRM_PAUSE: Duration = Duration::from_millis(50);
 
-/// Takes part in the founding and the recovery of each group.
+/// Takes part in the founding, the changes of voters and the recovery of each group.
 pub trait Registrar: Send + Sync + 'static {
     /// Records that `group` is founded with these blank logs. Returns `false` if it must not be
     /// founded now. The founder then asks again.
@@ -44,6 +44,16 @@ pub trait Registrar: Send + Sync + 'static {
     /// then accept the logs of only one founder.
     fn may_omit_founders(&self, _group: &str) -> bool {
         false
+    }
+
+    /// Explains why `group` would have no majority with these voters. The caller waits for at most `within`.
+    fn voters_refusal<'a>(
+        &'a self,
+        _group: &'a str,
+        _voters: &'a BTreeSet<NodeName>,
+        _within: Duration,
+    ) -> BoxFuture<'a, Option<String>> {
+        Box::pin(std::future::ready(None))
     }
 
     /// Whether a write to this node's disk has been waiting for seconds.

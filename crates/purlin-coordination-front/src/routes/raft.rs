@@ -98,7 +98,7 @@ async fn members(
     if done {
         let Members { voters, learners } = &members;
         let change = raft.set_members(&group, voters, learners, MEMBERS_WITHIN);
-        change_voters(&context, &group, voters, change).await?;
+        change_voters(&context, &group, change).await?;
     }
     let names = members.voters.union(&members.learners);
     let zones = placement::zones(&context.host().cluster().view(), names);
@@ -106,19 +106,13 @@ async fn members(
     Ok(Json(RaftGroupsReport { members, ..groups::here(context.host()) }))
 }
 
-/// Checks `voters`, makes the `change` that gives them to `group`, and waits for the groups that follow it.
+/// Makes a `change` of the voters of `group`, and waits for the groups that follow it.
 async fn change_voters(
     context: &Context,
     group: &str,
-    voters: &BTreeSet<NodeName>,
     change: impl Future<Output = Result<(), ManageError>>,
 ) -> Result<(), Problem> {
     let catalogue = context.host().service::<CoordinationCapability>().catalogue();
-    if let Some(catalogue) = catalogue
-        && let Some(why) = catalogue.voters_refusal(group, voters).await
-    {
-        return Err(manage_problem(ManageError::Refused(why)));
-    }
     let deadline = Instant::now() + MEMBERS_WITHIN;
     change.await.map_err(manage_problem)?;
     if let Some(catalogue) = catalogue.filter(|_| group == MAIN) {
@@ -199,10 +193,10 @@ async fn leave(
     ManageRequest { context, raft, request }: ManageRequest<RaftLeaveRequest>,
 ) -> Result<Json<RaftGroupsReport>, Problem> {
     check_own_members(&context, &request.group)?;
-    let mut voters = raft.status_of(&request.group).map(|it| it.voters).unwrap_or_default();
+    let voters = raft.status_of(&request.group).map(|it| it.voters).unwrap_or_default();
     let change = raft.leave(&request.group, MEMBERS_WITHIN);
-    match voters.remove(&context.host().cluster().node().name) {
-        true => change_voters(&context, &request.group, &voters, change).await?,
+    match voters.contains(&context.host().cluster().node().name) {
+        true => change_voters(&context, &request.group, change).await?,
         false => change.await.map_err(manage_problem)?,
     }
     Ok(Json(groups::here(context.host())))

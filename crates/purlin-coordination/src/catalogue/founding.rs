@@ -22,6 +22,7 @@ use purlin_host::{Alarm, BoxFuture, GroupMembers};
 use super::{
     ANNOUNCED_KEY, Catalogue, Inner, MAIN, RECOVERED_KEY, VERSION_KEY, Wanted, Write,
     copy::{Entries, LocalCopy},
+    plan::Names,
     put,
     record::{self, Record},
     second_founding::SET_ASIDE,
@@ -74,6 +75,17 @@ impl Registrar for Hooks {
 
     fn may_omit_founders(&self, group: &str) -> bool {
         self.0.upgrade().is_some_and(|inner| Catalogue(inner).may_omit_founders(group))
+    }
+
+    fn voters_refusal<'a>(
+        &'a self,
+        group: &'a str,
+        voters: &'a Names,
+        within: Duration,
+    ) -> BoxFuture<'a, Option<String>> {
+        Box::pin(
+            async move { Catalogue(self.0.upgrade()?).voters_refusal(group, voters, within).await },
+        )
     }
 
     fn disk_hangs(&self) -> bool {

@@ -118,10 +118,15 @@ impl Catalogue {
 
     /// Lists the gateways that have replied to `survey`.
     fn gateways(&self, survey: &Survey) -> Names {
-        let gateways = survey
-            .replicas
-            .iter()
-            .filter(|(_, groups)| groups.keys().any(|it| self.is_of_gateways(it)));
+        // A former gateway keeps its log, and does not open it.
+        let is_former = |node: &NodeName, group: &String| {
+            survey.records.get(group).is_some_and(|it| !it.lists(node))
+        };
+        let gateways = survey.replicas.iter().filter(|(node, groups)| {
+            groups.iter().any(|(group, log)| {
+                self.is_of_gateways(group) && (log.is_open || !is_former(node, group))
+            })
+        });
         gateways.map(|(name, _)| name.clone()).collect()
     }
 

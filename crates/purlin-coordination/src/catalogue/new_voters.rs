@@ -1,5 +1,7 @@
 //! Checks the voters that an operator has chosen for a group. Its leader checks only that a majority of them replies.
 
+use std::time::Duration;
+
 use purlin_core::NodeName;
 
 use super::{Catalogue, Mark, plan::Names, survey::SURVEY_WITHIN};
@@ -9,12 +11,19 @@ fn list(nodes: &Names) -> String {
 }
 
 impl Catalogue {
-    /// Explains why `group` would have no majority with these `voters`, because of holds, disks or links.
+    /// Explains why `group` must not have these `voters`, because of holds, disks or links.
+    /// It waits for `main` for only a part of `within`, because other groups can change without `main`.
     #[purlin_macros::compiled_once]
-    pub async fn voters_refusal(&self, group: &str, voters: &Names) -> Option<String> {
-        let (marks, survey) = tokio::join!(
-            self.known_marks(SURVEY_WITHIN),
-            self.survey_of(None, vec![group.to_owned()])
+    pub async fn voters_refusal(
+        &self,
+        group: &str,
+        voters: &Names,
+        within: Duration,
+    ) -> Option<String> {
+        let (marks, survey, without_space) = tokio::join!(
+            self.known_marks(SURVEY_WITHIN.min(within / 4)),
+            self.survey_of(None, vec![group.to_owned()]),
+            self.nodes_without_space(group)
         );
         let is_majority = |nodes: &Names| nodes.len() * 2 > voters.len();
         let view = self.0.rpc.cluster().view();
@@ -33,27 +42,39 @@ impl Catalogue {
                 )
             });
         }
+        let present = survey.majorities(&Names::new()).into_iter().find(|it| it.group == group)?;
+        let mut too_small = &without_space & voters;
+        too_small.retain(|node| !present.has_voter(node));
+        if !too_small.is_empty() {
+            return Some(format!(
+                "the disk of {} is full, hangs or is too small for the copies that a voter of group {group} needs: \
+                 enlarge it, or choose other voters",
+                list(&too_small)
+            ));
+        }
         // A change may be the way out for a group that already lacks a reliable majority.
-        survey
-            .majorities(&Names::new())
-            .iter()
-            .find(|it| it.group == group)?
-            .tolerates(&Names::new())?;
+        present.tolerates(&Names::new())?;
         let (impaired, working): (Names, Names) = staying.into_iter().partition(|node| {
             let log = survey.replicas.get(node).and_then(|it| it.get(group));
-            log.is_some_and(|it| it.cannot_vote() && !it.is_excluded)
+            without_space.contains(node)
+                || log.is_some_and(|it| it.cannot_vote() && !it.is_excluded)
         });
         if !is_majority(&working) {
             return Some(format!(
-                "group {group} would have no majority, because the disk of {} is full, hangs or is damaged: see `purlin status`",
+                "group {group} would have no majority, because the disk of {} is full, too small for its copies, hangs or is \
+                 damaged: see `purlin status`, or choose other voters",
                 list(&impaired)
             ));
         }
         let missed = self.missed_nodes(working.clone(), false).await;
-        let can_lead = |node| missed.get(node).is_none_or(|it| is_majority(&(&working - it)));
+        let can_lead = |node| match missed.get(node) {
+            Some(missed) => is_majority(&(&working - missed)),
+            // A node of an earlier release replies without a list.
+            None => survey.has_reply(node),
+        };
         (!working.iter().any(can_lead)).then(|| {
             format!(
-                "no voter of group {group} would reach a majority: repair the links between {}",
+                "group {group} would have no majority: repair the links between {}",
                 list(&working)
             )
         })

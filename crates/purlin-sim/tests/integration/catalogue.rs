@@ -352,7 +352,7 @@ fn a_voter_that_the_majority_would_need_is_promoted_only_when_it_has_the_log() {
     (0..8).for_each(|_| assert!(world.on("a", put).unwrap()));
     world.disk("b").limit(world.disk("b").bytes() + 2_000_000);
     let grow = async |node: Node| {
-        node.raft().unwrap().set_members("main", &names("a b"), &names(""), secs(5)).await
+        node.raft().unwrap().replace_members("main", None, &names("a b"), &names(""), secs(5)).await
     };
     assert_eq!(world.on("a", grow).unwrap().unwrap_err().outcome(), purlin::core::Outcome::Unknown);
     assert!(world.on("a", put).unwrap(), "writes continue");
@@ -704,13 +704,44 @@ fn a_voter_of_another_recovery_does_not_keep_a_group_from_growing() {
 fn new_voters_are_refused_if_their_links_or_disks_leave_no_majority() {
     let mut world = with_spares(&["d"]);
     let refusal = |world: &mut World, voters: &'static str| {
-        let check =
-            async move |node: Node| catalogue(&node).voters_refusal("main", &names(voters)).await;
-        world.on("a", check).unwrap().unwrap_or_default()
+        let set = async move |node: Node| {
+            node.raft().unwrap().set_members("main", &names(voters), &names(""), secs(20)).await
+        };
+        world.on("a", set).unwrap().unwrap_err().to_string()
     };
-    assert_eq!(refusal(&mut world, "b d"), "");
     assert!(refusal(world.partition(["b"], ["d"]), "b d").contains("links between b, d"));
-    assert_eq!(refusal(&mut world, "b c d"), "");
-    world.disk("c").limit(world.disk("c").bytes() + (1 << 20));
-    assert!(refusal(world.run_for(secs(3)).unwrap(), "a c").contains("disk of c"));
+    assert!(refusal(world.partition(["a"], ["d"]), "a d").contains("links between a, d"));
+    for name in ["c", "d"] {
+        world.disk(name).limit(world.disk(name).bytes() + (1 << 20));
+    }
+    assert!(refusal(world.heal().run_for(secs(10)).unwrap(), "a c").contains("disk of c"));
+    assert!(refusal(&mut world, "a d").contains("disk of d"));
+    set_main(&mut world, "a b c", "");
+}
+
+#[test]
+fn main_gets_no_voter_whose_disk_is_too_small_for_the_events() {
+    let mut world = with_spares(&["d"]);
+    let append = async |node: Node| {
+        let event = purlin::events::NewEvent::new("Large", format!("\"{}\"", "0".repeat(500_000)));
+        node.event_store().scope("e").unwrap().append([event]).await.unwrap();
+    };
+    (0..8).for_each(|_| world.on("a", append).unwrap());
+    world.run_for(secs(60)).unwrap();
+    world.disk("d").limit(world.disk("d").bytes() + (19 << 20));
+    let set = async |node: Node| {
+        node.raft().unwrap().set_members("main", &names("a b d"), &names(""), secs(20)).await
+    };
+    assert!(world.on("a", set).unwrap().unwrap_err().to_string().contains("disk of d"));
+    world.disk("d").limit(world.disk("d").bytes() + (100 << 20));
+    world.on("a", set).unwrap().unwrap();
+}
+
+#[test]
+fn a_voter_may_not_leave_two_others_that_have_no_link() {
+    let mut world = with_spares(&[]);
+    let leave = async |node: Node| node.raft().unwrap().leave("main", secs(20)).await;
+    let refusal = world.partition(["b"], ["c"]).on("a", leave).unwrap().unwrap_err();
+    assert!(refusal.to_string().contains("links between b, c"), "{refusal}");
+    world.heal().run_for(secs(10)).unwrap().on("a", leave).unwrap().unwrap();
 }
