@@ -33,6 +33,7 @@ async fn run(
     Command::Cells(command): &Command,
     output: &mut Output,
 ) -> CommandResult {
+    let client = &client.preferring_ready().await;
     let (changed, line) = match command {
         CellsCommand::Ls => return status::ls(client, output).await,
         CellsCommand::Home(args) => return tenants::home(client, args, output).await,

@@ -22,6 +22,7 @@ use crate::{
     cells::Inner,
     config,
     gateway::{GROUP, Gateway},
+    known_gateways::KnownGateways,
     methods::Methods,
     wire::{self, FAILED_LINKS, INVOKE, MANAGE, MISSED, PING, Request, USE},
 };
@@ -81,7 +82,7 @@ impl Capability for CellsCapability {
     const METHODS: &[(&str, Grant)] = &[
         (USE.name(), Grant::Coordination),
         (MANAGE.name(), Grant::Operations),
-        // These two handlers accept only gateways.
+        // These two handlers check their caller.
         (INVOKE.name(), Grant::Member),
         (MISSED.name(), Grant::Member),
         (PING.name(), Grant::Member),
@@ -125,8 +126,9 @@ impl Capability for CellsCapability {
         let (shared, methods) =
             (ReplicaSets::start_following(host, shared)?, Arc::<Methods>::default());
         let (rpc, mut gateway) = (host.rpc()?.clone(), None);
-        serve_invocations(&rpc, &config, &methods)?;
-        serve_gaps(&rpc, &config, host.downgrade())?;
+        let gateways = KnownGateways::new(host, &config);
+        serve_invocations(&rpc, gateways.clone(), &methods)?;
+        serve_gaps(&rpc, gateways.clone(), host.downgrade())?;
         if let Some(identity) = self.identity.filter(|_| config.is_gateway(host.id().name.as_str()))
         {
             let service = host.get::<CoordinationCapability>()?;
@@ -150,6 +152,7 @@ impl Capability for CellsCapability {
             preferred: AtomicUsize::new(0),
             runtime: tokio::runtime::Handle::current(),
             config,
+            gateways,
             rpc,
             shared,
             methods,
@@ -164,14 +167,14 @@ fn stopped() -> Rejection {
 
 fn serve_invocations(
     rpc: &MembersRpc,
-    config: &Arc<CellsSection>,
+    gateways: KnownGateways,
     methods: &Arc<Methods>,
 ) -> Result<(), ServeError> {
-    let (config, methods) = (Arc::clone(config), Arc::downgrade(methods));
+    let methods = Arc::downgrade(methods);
     rpc.serve(INVOKE, move |context, body: Bytes| {
-        let (is_gateway, methods) =
-            (config.gateways.contains(&context.from.name), methods.upgrade());
+        let (gateways, methods) = (gateways.clone(), methods.upgrade());
         async move {
+            let is_gateway = gateways.contains(&context.from.name).await;
             let call = wire::decode(&body).ok().filter(|_| is_gateway);
             let call = call.ok_or_else(|| {
                 Rejection::new("this node's cells.gateways does not list the caller")
@@ -183,12 +186,12 @@ fn serve_invocations(
 
 fn serve_gaps(
     rpc: &MembersRpc,
-    config: &Arc<CellsSection>,
+    gateways: KnownGateways,
     host: purlin_host::WeakHost,
 ) -> Result<(), ServeError> {
-    let config = Arc::clone(config);
     rpc.serve(MISSED, move |context, (pattern, missed)| {
-        if config.gateways.contains(&context.from.name) {
+        // A new gateway reports its first gap before the catalogue records it. A false gap loses nothing.
+        if gateways.may_vote(&context.from.name) || gateways.list().contains(&context.from.name) {
             crate::feed::report_gap(&host, &pattern, missed);
         }
         std::future::ready(Ok(()))
@@ -261,7 +264,9 @@ impl Service for CellsService {
     }
 
     async fn alarms(&self, _: &Host) -> Vec<Alarm> {
-        let Some(gateway) = self.gateway() else { return Vec::new() };
+        let Some(gateway) = self.gateway() else {
+            return self.cells.inner.iter().filter_map(|it| it.gateways.alarm()).collect();
+        };
         Box::pin(gateway.alarms()).await
     }
 

@@ -26,6 +26,7 @@ pub use self::store::{Entry, Store};
 use crate::{
     Caller, CellError, CellsSection, Export, Route, Status,
     gateway::{Gateway, describe},
+    known_gateways::KnownGateways,
     methods::{BODY_BYTES_MAX, LABEL, Methods},
     wire::{self, MANAGE, Manage, Place, Request, USE},
 };
@@ -51,6 +52,7 @@ pub struct Cells {
 #[derive(Debug)]
 pub(crate) struct Inner {
     pub(crate) config: Arc<CellsSection>,
+    pub(crate) gateways: KnownGateways,
     pub(crate) rpc: MembersRpc,
     pub(crate) shared: ReplicaSet,
     pub(crate) methods: Arc<Methods>,
@@ -260,7 +262,7 @@ impl Cells {
 impl Inner {
     /// Asks the gateways in turn, until the active one replies.
     async fn attempt(&self, request: &Request, deadline: Instant) -> Result<ByteVec, CellError> {
-        let (gateways, me) = (&self.config.gateways, &self.rpc.cluster().node().name);
+        let (gateways, me) = (self.gateways.list(), &self.rpc.cluster().node().name);
         let (first, method) =
             (self.preferred.load(Relaxed), if request.is_management() { MANAGE } else { USE });
         let mut why = "their Raft group has no leader, or they are starting".to_owned();
@@ -284,6 +286,9 @@ impl Inner {
                 }
                 Err(error) => return Err(CellError::of(Outcome::Unknown, error)),
             }
+        }
+        if self.gateway.strong_count() == 0 {
+            self.gateways.refresh(deadline - Instant::now()).await;
         }
         Err(CellError::Unavailable(format!("no gateway of {} is active: {why}", self.config.name)))
     }

@@ -52,6 +52,8 @@ type Link = (String, String);
 /// The feeds of the active gateway.
 #[derive(Debug, Default)]
 pub(crate) struct Feeds {
+    /// The Raft term in which the gateway became active.
+    term: u64,
     imports: Mutex<BTreeMap<Link, Import>>,
     budgets: Mutex<BTreeMap<Link, Budget>>,
     sessions: Mutex<BTreeMap<Link, Arc<tokio::sync::Mutex<Option<Session>>>>>,
@@ -114,12 +116,32 @@ impl Import {
 }
 
 impl Feeds {
+    pub(crate) fn new(term: u64) -> Self {
+        Self { term, ..Self::default() }
+    }
+
+    /// As [`Gateway::export`], but only if `gateway` is still active. After a pause it may have a successor, which
+    /// has delivered the same messages, or has ended the export.
+    pub(crate) async fn confirmed_export(
+        &self,
+        gateway: &Gateway,
+        name: &str,
+        cell: &str,
+        direction: Direction,
+    ) -> Result<Export, CellError> {
+        match gateway.still_leads(self.term).await {
+            true => gateway.export(name, cell, direction),
+            false => Err(CellError::unavailable("the active gateway is changing")),
+        }
+    }
+
     /// Runs a task for each link that this cell receives on. Dropping the future ends them.
     pub(crate) async fn run(self: &Arc<Self>, gateway: &Arc<Gateway>) {
         let (mut tasks, mut seen) = (BTreeMap::<Link, JoinSet<()>>::new(), None);
         let inherited =
             gateway.state(|state| (state.federation != 0).then(|| state.exports.clone()));
         let inherited = inherited.ok().flatten().unwrap_or_default();
+        let mut pulled = BTreeSet::<Link>::new();
         loop {
             let exports = gateway.state(|state| state.exports.clone()).unwrap_or_default();
             let current = Some((gateway.view.lock().version, exports.clone()));
@@ -127,12 +149,16 @@ impl Feeds {
                 self.update_outboxes(gateway, &exports);
                 let wanted = links(gateway, &exports);
                 tasks.retain(|link, _| wanted.contains(link));
+                pulled.retain(|(name, _)| exports.contains_key(name));
                 self.forget_unused(&wanted, &exports);
                 for link in wanted {
                     tasks.entry(link.clone()).or_insert_with(|| {
                         let (export, mut task) = (exports[&link.0].clone(), JoinSet::new());
-                        // An earlier active gateway may have pulled the exports that existed before.
-                        let topics = topics::Sink::new(inherited.contains_key(&link.0));
+                        // An earlier active gateway may have pulled the exports that existed before, and this one
+                        // those of a forgotten cell.
+                        let was_pulled =
+                            !pulled.insert(link.clone()) || inherited.contains_key(&link.0);
+                        let topics = topics::Sink::new(was_pulled);
                         task.spawn(Box::pin(Arc::clone(self).pull(
                             Arc::clone(gateway),
                             export,
@@ -159,7 +185,7 @@ impl Feeds {
         let mut outboxes = self.outboxes.lock();
         let outbox = match outboxes.get(&export.name()) {
             Some(outbox) => Arc::clone(outbox),
-            None => topics::Outbox::start(gateway, &export.pattern)?,
+            None => topics::Outbox::start(gateway, self.term, &export.pattern)?,
         };
         outboxes.insert(export.name(), Arc::clone(&outbox));
         Ok(outbox)
@@ -225,7 +251,7 @@ impl Feeds {
             let page: Page = wire::decode(
                 &gateway.ask(cell, &pull, Instant::now() + WAIT + FAILED_AFTER).await?,
             )?;
-            _ = gateway.export(name, cell, Direction::Receive)?;
+            _ = self.confirmed_export(gateway, name, cell, Direction::Receive).await?;
             let body = wire::unpack(&page.packed)?;
             match &mut sink {
                 Sink::Topics => {
@@ -320,7 +346,7 @@ impl Feeds {
             Source::Tenants(source) => source.answer(gateway, cell, &pull.ask, limits).await?,
         };
         // The export may have been paused or removed during the wait.
-        let export = gateway.export(&link.0, cell, Direction::Send)?;
+        let export = self.confirmed_export(gateway, &link.0, cell, Direction::Send).await?;
         Ok(Page { packed: self.pack(&export, cell, &body), behind })
     }
 

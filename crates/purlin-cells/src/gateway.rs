@@ -160,8 +160,16 @@ impl Gateway {
         self.group.leader().as_ref() == Some(self.group.node())
     }
 
-    async fn has_majority(&self) -> bool {
-        self.group.linearizable(WITHIN, |_| ()).await.is_ok()
+    /// Returns the current term, if this gateway leads it.
+    fn led_term(&self) -> Option<u64> {
+        let status = self.group.status()?;
+        (status.leader.as_ref() == Some(self.group.node())).then_some(status.term)
+    }
+
+    /// Whether a majority confirms that no other gateway has been active since this one began `term`.
+    #[purlin_macros::compiled_once]
+    pub(crate) async fn still_leads(&self, term: u64) -> bool {
+        self.group.linearizable(WITHIN, |_| ()).await.is_ok() && self.led_term() == Some(term)
     }
 
     async fn follow_role(self: &Arc<Self>) {
@@ -172,7 +180,10 @@ impl Gateway {
             }
             // By then the active gateway has ended the epochs, if that was necessary.
             self.view.lock().is_continuous |= following_since.elapsed() > WITHIN;
-            if self.is_leader() && self.has_majority().await {
+            if self.is_leader()
+                && let Some(term) = self.led_term()
+                && self.still_leads(term).await
+            {
                 // A recovery may have lost writes, whose versions must not be used again.
                 let recoveries = self.catalogue.recoveries(GROUP);
                 self.view.lock().is_continuous &=
@@ -180,12 +191,12 @@ impl Gateway {
                 let is_new = self.state(|state| state.federation == 0).unwrap_or(false);
                 self.view.lock().is_continuous |= is_new;
                 tracing::info!(cell = self.config.name, "this node is the active gateway");
-                let feeds = Arc::new(Feeds::default());
+                let feeds = Arc::new(Feeds::new(term));
                 *self.feeds.lock() = Some(Arc::clone(&feeds));
                 let work = futures_util::future::join(feeds.run(self), self.perform_duties(&feeds));
                 tokio::select! {
                     biased;
-                    () = self.until_deposed() => {}
+                    () = self.until_deposed(term) => {}
                     _ = Box::pin(work) => {}
                 }
                 *self.feeds.lock() = None;
@@ -195,11 +206,11 @@ impl Gateway {
         }
     }
 
-    async fn until_deposed(&self) {
+    async fn until_deposed(&self, term: u64) {
         for check in 1_u64.. {
             sleep(ROLE_CHECK).await;
             // A leader without a majority may not learn of its successor.
-            if !self.is_leader() || (check % 10 == 0 && !self.has_majority().await) {
+            if !self.is_leader() || (check % 10 == 0 && !self.still_leads(term).await) {
                 return;
             }
         }

@@ -30,6 +30,7 @@ mod error;
 mod export;
 mod feed;
 mod gateway;
+mod known_gateways;
 mod methods;
 mod state;
 mod status;

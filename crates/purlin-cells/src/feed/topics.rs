@@ -8,9 +8,12 @@ use std::{
     time::Duration,
 };
 
-use minicbor::{Decode, Encode, bytes::ByteVec};
+use minicbor::{
+    Decode, Encode,
+    bytes::{ByteArray, ByteVec},
+};
 use parking_lot::Mutex;
-use purlin_core::watch;
+use purlin_core::{Fnv1a, watch};
 use purlin_pubsub::{
     Delivery, Overflow, Pattern, PubSub, PubSubCapability, Publication, SubscribeOptions,
 };
@@ -35,6 +38,10 @@ const MESSAGE_OVERHEAD: usize = 128;
 const REPEATS_TOLERATED: i64 = 8;
 const LOOP_REPORTED_FOR: Duration = Duration::from_secs(60);
 const PUBLISH_WITHIN: Duration = Duration::from_secs(1);
+/// How long a receiver publishes before it confirms its role again. It may have been paused.
+const CONFIRMED_FOR: Duration = Duration::from_millis(100);
+/// The most publishers whose last message a receiver remembers.
+const PUBLISHERS_MAX: usize = 4_096;
 
 #[derive(Debug, Encode, Decode)]
 struct Carried {
@@ -47,6 +54,9 @@ struct Carried {
     /// The messages that were dropped just before this one.
     #[n(3)]
     missed: u64,
+    /// A hash of the publishing node, and the time of its clock. Releases before 0.1.3 omit it.
+    #[n(4)]
+    published: Option<(u64, ByteArray<16>)>,
 }
 
 /// The id of an outbox, and the number of its next message.
@@ -56,6 +66,8 @@ type Cursor = (u64, u64);
 #[derive(Debug)]
 pub(super) struct Outbox {
     id: u64,
+    /// The Raft term in which the gateway became active.
+    term: u64,
     pattern: Pattern,
     pubsub: PubSub,
     buffer: Arc<watch::Sender<Buffer>>,
@@ -101,7 +113,11 @@ impl Buffer {
 }
 
 impl Outbox {
-    pub(super) fn start(gateway: &Gateway, pattern: &str) -> Result<Arc<Self>, CellError> {
+    pub(super) fn start(
+        gateway: &Gateway,
+        term: u64,
+        pattern: &str,
+    ) -> Result<Arc<Self>, CellError> {
         let pubsub = service::<PubSubCapability, _>(gateway, PubSub::clone)?;
         let options = SubscribeOptions::new(Overflow::DropOldest)
             .messages_max(1 << 16)
@@ -118,7 +134,15 @@ impl Outbox {
             }
         });
         let id = gateway.rng.lock().next_u64();
-        Ok(Arc::new(Self { id, pattern, pubsub, buffer, sent: Mutex::default(), _reader: reader }))
+        Ok(Arc::new(Self {
+            id,
+            term,
+            pattern,
+            pubsub,
+            buffer,
+            sent: Mutex::default(),
+            _reader: reader,
+        }))
     }
 
     /// Gives a gap to this cell's subscribers of the pattern, on all nodes that reply.
@@ -160,6 +184,8 @@ impl Outbox {
             if bytes >= limits.bytes_max {
                 break;
             }
+            let node = message.publisher();
+            let publisher = Fnv1a::hash(node.name.as_str().as_bytes()) ^ node.incarnation.0;
             bytes += message.bytes() + 16;
             page.push(Carried {
                 topic: message.topic().to_string(),
@@ -170,10 +196,16 @@ impl Outbox {
                     .collect(),
                 payload: message.payload().to_vec().into(),
                 missed: number - next,
+                published: Some((publisher, message.published_at().to_bytes().into())),
             });
             next = number + 1;
         }
-        self.sent.lock().insert(cell.to_owned(), next);
+        // A former active gateway of that cell may ask for old messages.
+        self.sent
+            .lock()
+            .entry(cell.to_owned())
+            .and_modify(|it| *it = next.max(*it))
+            .or_insert(next);
         Ok((wire::encode(&((self.id, next), page)), buffer.from(next).len() as u64))
     }
 }
@@ -193,6 +225,10 @@ pub(super) struct Sink {
     missed: u64,
     /// Whether the active gateway of either cell was replaced, with the messages that it still had.
     has_unknown_gap: bool,
+    /// The time of each publisher's latest message.
+    latest: BTreeMap<u64, [u8; 16]>,
+    /// `latest` when the sender was last replaced. A message in transit can reach both outboxes.
+    before_replacement: BTreeMap<u64, [u8; 16]>,
 }
 
 impl Sink {
@@ -204,6 +240,17 @@ impl Sink {
         wire::encode(&self.cursor)
     }
 
+    /// Records `message`, and returns whether it is later than those from earlier outboxes.
+    fn is_new(&mut self, message: &Carried) -> bool {
+        let Some((publisher, at)) = message.published else { return true };
+        if self.latest.len() >= PUBLISHERS_MAX {
+            self.latest.clear();
+        }
+        let latest = self.latest.entry(publisher).or_default();
+        *latest = (*latest).max(*at);
+        self.before_replacement.get(&publisher).is_none_or(|before| *before < *at)
+    }
+
     pub(super) async fn apply(
         &mut self,
         gateway: &Gateway,
@@ -211,10 +258,14 @@ impl Sink {
         (export, cell): &Link,
         body: &[u8],
     ) -> Result<(), CellError> {
-        let (cursor, page): (Cursor, Vec<Carried>) = wire::decode(body)?;
+        let (cursor, mut page): (Cursor, Vec<Carried>) = wire::decode(body)?;
+        let mut confirmed_at = Some(Instant::now());
         let is_replaced =
             self.cursor.replace(cursor).map_or(self.has_unknown_gap, |(id, _)| id != cursor.0);
         self.has_unknown_gap |= is_replaced;
+        if is_replaced {
+            self.before_replacement.clone_from(&self.latest);
+        }
         // The header reaches only the subscribers of one topic, and only with a later message.
         let missed =
             page.iter().map(|it| it.missed).fold(u64::from(is_replaced), u64::saturating_add);
@@ -225,7 +276,11 @@ impl Sink {
             metrics::counter!("purlin_cells_missed_messages_total", &labels).increment(missed);
             missed
         };
-        for Carried { topic, headers, payload, missed } in page {
+        page.retain(|message| self.is_new(message));
+        for Carried { topic, headers, payload, missed, .. } in page {
+            if confirmed_at.is_some_and(|at| at.elapsed() > CONFIRMED_FOR) {
+                confirmed_at = gateway.still_leads(outbox.term).await.then(Instant::now);
+            }
             self.missed += if missed > 0 { count(missed) } else { 0 };
             let message = Publication::new(Vec::from(payload));
             let message =
@@ -238,7 +293,7 @@ impl Sink {
             outbox.buffer.send_modify(|buffer| buffer.repeats -= 1);
             let publish =
                 outbox.pubsub.publish_within(&topic, message.header(ORIGIN, cell), PUBLISH_WITHIN);
-            if outbox.pattern.matches(&topic) && publish.await.is_ok() {
+            if confirmed_at.is_some() && outbox.pattern.matches(&topic) && publish.await.is_ok() {
                 (self.missed, self.has_unknown_gap) = (0, false);
             } else {
                 outbox.buffer.send_modify(|buffer| buffer.repeats += 1);

@@ -77,7 +77,8 @@ impl Gateway {
         body: &[u8],
         deadline: Instant,
     ) -> Reply {
-        let export = self.export(&Export::method(method).name(), cell, Direction::Send)?;
+        let name = Export::method(method).name();
+        let export = feeds.confirmed_export(self, &name, cell, Direction::Send).await?;
         feeds.check_budget(&export, cell)?;
         let (request, started) = (
             Remote::Call(method.to_owned(), tenant.clone(), feeds.pack(&export, cell, body)),
@@ -98,7 +99,8 @@ impl Gateway {
         packed: &[u8],
         deadline: Instant,
     ) -> Reply {
-        let export = self.export(&Export::method(&method).name(), cell, Direction::Receive)?;
+        let name = Export::method(&method).name();
+        let export = feeds.confirmed_export(self, &name, cell, Direction::Receive).await?;
         feeds.check_budget(&export, cell)?;
         let reply =
             self.invoke(cell, (method, tenant), wire::unpack(packed)?.into(), deadline).await?;

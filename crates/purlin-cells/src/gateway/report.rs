@@ -175,7 +175,9 @@ impl Gateway {
             let is_absent = |node: &&NodeName| !view.get(node).is_some_and(|it| it.is_reachable());
             let advice = match listed.iter().filter(|it| !voters.contains(*it)).find(is_absent) {
                 Some(absent) => format!("start {absent}, or replace it in cells.gateways"),
-                None => format!("run `purlin raft members {GROUP} --voters {names}`"),
+                None => format!(
+                    "correct that key on {me}, or run `purlin raft members {GROUP} --voters {names}`"
+                ),
             };
             problems.push(format!("the voters of {GROUP} differ from cells.gateways: {advice}"));
         }

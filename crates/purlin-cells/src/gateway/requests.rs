@@ -7,9 +7,9 @@ use futures_util::future::BoxFuture;
 use minicbor::bytes::ByteVec;
 use purlin_core::{NodeName, Outcome};
 use purlin_net::RpcContext;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{Gateway, WITHIN};
+use super::{Gateway, RETRY_AFTER, WITHIN};
 use crate::{
     CellError, Cells,
     config::{cell_of, parse_gateway},
@@ -314,10 +314,16 @@ impl Gateway {
         let voters = voters.iter().map(|it| parse_gateway(it).map_err(CellError::Invalid));
         let (voters, federation) =
             (voters.collect::<Result<std::collections::BTreeSet<_>, _>>()?, self.federation()?);
-        let view = federation.rpc.cluster().view();
-        if let Some(absent) =
-            voters.iter().find(|it| !view.get(it).is_some_and(|it| it.is_reachable()))
-        {
+        let find_absent = || {
+            let view = federation.rpc.cluster().view();
+            voters.iter().find(|it| !view.get(it).is_some_and(|it| it.is_reachable())).cloned()
+        };
+        // A new gateway joins the federation only after the group of its cell has added it.
+        let joined_by = Instant::now() + WITHIN.min((deadline - Instant::now()) / 2);
+        while find_absent().is_some() && Instant::now() + RETRY_AFTER < joined_by {
+            sleep(RETRY_AFTER).await;
+        }
+        if let Some(absent) = find_absent() {
             return Err(CellError::Invalid(format!(
                 "the gateway {absent} is not alive: see `purlin cells ls`"
             )));

@@ -45,7 +45,7 @@ where
     world.on(host, act).unwrap().unwrap()
 }
 
-fn export(world: &mut World, hosts: &[&str], export: &Export) {
+pub(crate) fn export(world: &mut World, hosts: &[&str], export: &Export) {
     for host in hosts {
         let export = export.clone();
         on(world, host, async move |node| node.cells().export(export).await);
@@ -60,16 +60,20 @@ pub(crate) fn alarms(world: &mut World, host: &str) -> String {
     world.on(host, async |node| format!("{:?}", node.host().alarms().await)).unwrap()
 }
 
-fn count(world: &World, host: &str, name: &str) -> Option<i128> {
+pub(crate) fn count(world: &World, host: &str, name: &str) -> Option<i128> {
     world.at(host, |node| node.cells().crdt().unwrap().read(name).map(|it| it.count())).unwrap()
 }
 
-fn add(world: &World, host: &str, name: &str, by: i64) {
+pub(crate) fn add(world: &World, host: &str, name: &str, by: i64) {
     world.at(host, |node| node.cells().crdt().unwrap().add(name.to_owned(), by).unwrap()).unwrap();
 }
 
 /// Collects the payloads of `pattern`, each with the value of the header `purlin-gap`.
-fn collect(world: &mut World, host: &str, pattern: &'static str) -> Arc<Mutex<Vec<String>>> {
+pub(crate) fn collect(
+    world: &mut World,
+    host: &str,
+    pattern: &'static str,
+) -> Arc<Mutex<Vec<String>>> {
     let received = Arc::<Mutex<Vec<String>>>::default();
     let filled = Arc::clone(&received);
     world.spawn(host, async move |node| {
@@ -87,7 +91,7 @@ fn collect(world: &mut World, host: &str, pattern: &'static str) -> Arc<Mutex<Ve
     received
 }
 
-fn publish(world: &World, host: &str, topic: &str, payload: String) {
+pub(crate) fn publish(world: &World, host: &str, topic: &str, payload: String) {
     world.at(host, |node| node.pubsub().publish(topic, payload).unwrap()).unwrap();
 }
 

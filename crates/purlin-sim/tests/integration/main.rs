@@ -12,6 +12,7 @@ mod events;
 mod experiments;
 mod founders;
 mod full_disks;
+mod gateway_changes;
 mod gateway_links;
 mod guards;
 mod halts;
