@@ -711,10 +711,11 @@ fn new_voters_are_refused_if_their_links_or_disks_leave_no_majority() {
     };
     assert!(refusal(world.partition(["b"], ["d"]), "b d").contains("links between b, d"));
     assert!(refusal(world.partition(["a"], ["d"]), "a d").contains("links between a, d"));
+    world.heal();
     for name in ["c", "d"] {
         world.disk(name).limit(world.disk(name).bytes() + (1 << 20));
     }
-    assert!(refusal(world.heal().run_for(secs(10)).unwrap(), "a c").contains("disk of c"));
+    assert!(refusal(world.run_for(secs(10)).unwrap(), "a c").contains("disk of c"));
     assert!(refusal(&mut world, "a d").contains("disk of d"));
     set_main(&mut world, "a b c", "");
 }
