@@ -19,6 +19,10 @@ pub(crate) const LISTS_MAX: usize = 16;
 pub(crate) struct RevocationSet(Vec<Arc<RevocationList>>);
 
 impl RevocationSet {
+    pub(crate) fn has_same_lists(&self, other: &Self) -> bool {
+        self.lists().iter().map(|it| it.id()).eq(other.lists().iter().map(|it| it.id()))
+    }
+
     /// Adds `list`, and returns whether the set changed.
     pub(crate) fn insert(&mut self, list: Arc<RevocationList>) -> bool {
         let rank = |list: &RevocationList| (list.issued_at(), list.entries(), list.id());

@@ -27,9 +27,12 @@ use crate::{
     idle,
     network::{Accept, Listening},
     peer::Peer,
-    policy::Authorizer,
+    policy::{Authorizer, MemberPolicy},
     refusal::RefusalCode,
-    revocation::exchange::{self, ExchangeService},
+    revocation::{
+        RevocationSet,
+        exchange::{self, ExchangeService},
+    },
     service::Service,
     state::TransportState,
     stats::{ChannelStats, Counters, TransportStats, lossy},
@@ -152,6 +155,7 @@ impl Transport {
             Arc::downgrade(&inner),
             Arc::clone(&inner.env),
             inner.config.keep_alive,
+            (inner.env.trust.revocations(), inner.env.trust.authorizer.policy()),
         ));
         tracing::info!(node = %inner.config.node, %local, "transport is listening");
         if reloader.has_files() {
@@ -497,17 +501,21 @@ async fn accept_loop(inner: Weak<TransportState>, mut streams: Box<dyn Accept>) 
 }
 
 /// Runs each connection's keepalive and idle checks several times per interval, and publishes metrics once a
-/// second. Also applies changed revocation lists and policies to the connections.
-async fn tick_loop(inner: Weak<TransportState>, env: Arc<Environment>, keep_alive: KeepAlive) {
+/// second. Also applies changed revocation lists and policies to the connections. The caller reads the first
+/// ones, because they can change before this task starts.
+async fn tick_loop(
+    inner: Weak<TransportState>,
+    env: Arc<Environment>,
+    keep_alive: KeepAlive,
+    (mut lists, mut policy): (Arc<RevocationSet>, Option<Arc<MemberPolicy>>),
+) {
     let every = (keep_alive.interval / 2).clamp(Duration::from_millis(5), Duration::from_secs(1));
     let start = tokio::time::Instant::now() + env.clock.now().until_tick(every);
     let mut ticks = tokio::time::interval_at(start, every);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut published_at = Instant::ZERO;
     let mut warnings = ExpiryWarnings::default();
-    let list_ids = || env.trust.revocations().lists().iter().map(|it| it.id()).collect::<Vec<_>>();
-    let mut lists = list_ids();
-    let (mut policy, mut offered_at) = (env.trust.authorizer.policy(), env.clock.now());
+    let mut offered_at = env.clock.now();
     loop {
         let has_changed = tokio::select! {
             biased;
@@ -518,7 +526,7 @@ async fn tick_loop(inner: Weak<TransportState>, env: Arc<Environment>, keep_aliv
         if has_changed {
             let before = std::mem::replace(&mut policy, env.trust.authorizer.policy());
             inner.apply_trust(before.as_deref());
-            if std::mem::replace(&mut lists, list_ids()) != lists {
+            if !std::mem::replace(&mut lists, env.trust.revocations()).has_same_lists(&lists) {
                 inner.recheck_unconnected();
             }
         }

@@ -4,12 +4,15 @@
 //! are refused, its connections are closed, and no datagram is sent to it or accepted from it. Its
 //! probes then fail, so the membership declares it down without knowing the reason.
 
-use std::{collections::BTreeSet, path::Path, sync::Arc};
+use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use parking_lot::{Mutex, RwLock};
-use purlin_core::NodeName;
+use purlin_core::{NodeName, backoff::Backoff};
 use rustls::pki_types::CertificateDer;
-use tokio::sync::Notify;
+use tokio::{
+    sync::Notify,
+    time::{sleep, timeout},
+};
 
 use crate::{
     Cause, Peer,
@@ -30,6 +33,7 @@ use crate::{
 
 /// The maximum number of names whose datagrams are dropped because of a revocation.
 const REVOKED_NAMES_MAX: usize = 4096;
+const RECHECK_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
 #[derive(Debug, Default)]
 pub(crate) struct Trust {
@@ -222,16 +226,24 @@ impl TransportState {
         }
     }
 
+    /// Dials `peer` until a handshake has recorded its certificate, or newer lists start another check.
     fn recheck(self: &Arc<Self>, peer: Peer) {
         if self.env.idle_after().is_none() {
             return;
         }
-        let transport = Arc::clone(self);
+        let (transport, lists) = (Arc::clone(self), self.env.trust.revocations());
         self.spawn(async move {
-            let _permit = transport.dials.acquire().await;
-            let contact = crate::dial::contact(&transport, peer.address());
-            // The handshake records the result.
-            drop(tokio::time::timeout(transport.config.reconnect.connect_within, contact).await);
+            let (within, mut backoff) =
+                (transport.config.reconnect.connect_within, RECHECK_BACKOFF);
+            while !peer.is_removed() && lists.has_same_lists(&transport.env.trust.revocations()) {
+                let permit = transport.dials.acquire().await;
+                let contact = crate::dial::contact(&transport, peer.address());
+                if let Ok(Ok(_) | Err(Cause::Handshake(_))) = timeout(within, contact).await {
+                    return;
+                }
+                drop(permit);
+                sleep(backoff.advance()).await;
+            }
         });
     }
 

@@ -311,13 +311,34 @@ async fn an_unusable_policy_never_replaces_the_one_in_force() {
     assert_eq!(n1.authorizer().policy(), before);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_revocation_excludes_the_datagrams_of_a_peer_that_is_not_connected() {
     let site = Site::new();
-    let (one, two) = (start(site.config("n1")).await, start(site.config("n2")).await);
+    // On one thread, the list arrives before the tasks of n1 have started.
+    let (two, one) = (start(site.config("n2")).await, start(site.config("n1")).await);
     one.set_overlay(Some(PATIENCE));
     one.add_peer_on_demand(two.node().clone(), two.local_addr()).unwrap();
     site.revoke("n2", &one);
     until("the certificate is checked", || refused(&one, CertificateFault::Revoked) > 0).await;
     assert!(!accepts_datagrams(&two, &one).await);
+}
+
+#[tokio::test]
+async fn the_check_of_a_peer_that_is_not_connected_is_repeated_after_a_failed_dial() {
+    let site = Site::new();
+    let (one, two) = (start(site.config("n1")).await, start(site.config("n2")).await);
+    tokio::task::yield_now().await;
+    let proxy = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    one.set_overlay(Some(PATIENCE));
+    one.add_peer_on_demand(two.node().clone(), proxy.local_addr().unwrap()).unwrap();
+    site.revoke("n2", &one);
+    drop(within("the first dial", proxy.accept()).await.unwrap());
+    let target = two.local_addr();
+    tokio::spawn(async move {
+        while let Ok((mut from, _)) = proxy.accept().await {
+            let mut to = tokio::net::TcpStream::connect(target).await.unwrap();
+            drop(tokio::io::copy_bidirectional(&mut from, &mut to).await);
+        }
+    });
+    until("the certificate is checked", || refused(&one, CertificateFault::Revoked) > 0).await;
 }
