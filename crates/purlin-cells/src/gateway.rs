@@ -119,7 +119,7 @@ impl Gateway {
         })
     }
 
-    async fn join_and_serve(self: &Arc<Self>, identity: (TlsIdentity, GossipKeys)) {
+    async fn join_and_serve(self: &Arc<Self>, mut identity: (TlsIdentity, GossipKeys)) {
         let id = self.cell_id().await;
         let federation = loop {
             match Box::pin(Federation::start(self, id, identity.clone())).await {
@@ -127,6 +127,11 @@ impl Gateway {
                 Err(error) => self.note("gateway", format!("cannot join the federation: {error}")),
             }
             sleep(WITHIN).await;
+            // Only a running transport reloads a certificate, and a revoked one prevents its start.
+            let read = |host: purlin_host::Host| {
+                self.config.identity(&host.settings(), host.id().name.as_str()).ok()
+            };
+            identity = self.host.upgrade().and_then(read).unwrap_or(identity);
         };
         let role: BoxFuture<'_, ()> = Box::pin(self.follow_role());
         let view: BoxFuture<'_, ()> = Box::pin(self.follow_directory());

@@ -26,6 +26,9 @@ pub mod high_water;
 mod host;
 #[cfg(feature = "cluster")]
 #[doc(hidden)]
+pub mod known_members;
+#[cfg(feature = "cluster")]
+#[doc(hidden)]
 pub mod measure;
 mod memory;
 mod metric;

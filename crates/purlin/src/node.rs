@@ -6,7 +6,6 @@ mod builder;
 mod credentials;
 mod guards;
 mod history;
-mod known_members;
 mod lifecycle;
 mod name_conflict;
 mod network;

@@ -145,7 +145,7 @@ impl Outbox {
         }))
     }
 
-    /// Gives a gap to this cell's subscribers of the pattern, on all nodes that reply.
+    /// Gives a gap to this cell's subscribers of the pattern, on all reachable nodes.
     #[purlin_macros::compiled_once]
     async fn report_gap(&self, gateway: &Gateway, missed: u64) {
         if missed == 0 {
@@ -158,7 +158,11 @@ impl Outbox {
             others.map(|it| it.name().clone()).collect(),
             (self.pattern.as_str().to_owned(), missed),
         );
-        gateway.local.call_each(others, wire::MISSED, &gap, PUBLISH_WITHIN).await;
+        let replies = gateway.local.call_each(others, wire::MISSED, &gap, PUBLISH_WITHIN).await;
+        // A node that drains, is overloaded or was paused drops the call, and still handles a cast.
+        for (node, _) in replies.into_iter().filter(|(_, reply)| reply.is_err()) {
+            drop(gateway.local.cast(&node, wire::MISSED, &gap, PUBLISH_WITHIN.into()));
+        }
     }
 
     pub(super) fn has_loop(&self) -> bool {
@@ -260,6 +264,10 @@ impl Sink {
     ) -> Result<(), CellError> {
         let (cursor, mut page): (Cursor, Vec<Carried>) = wire::decode(body)?;
         let mut confirmed_at = Some(Instant::now());
+        if self.cursor.is_none() && self.has_unknown_gap {
+            // The former active gateway publishes until its confirmation has expired.
+            tokio::time::sleep(2 * CONFIRMED_FOR).await;
+        }
         let is_replaced =
             self.cursor.replace(cursor).map_or(self.has_unknown_gap, |(id, _)| id != cursor.0);
         self.has_unknown_gap |= is_replaced;

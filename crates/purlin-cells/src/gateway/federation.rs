@@ -13,7 +13,7 @@ use minicbor::bytes::ByteVec;
 use parking_lot::Mutex;
 use purlin_cluster::{
     Cluster, ClusterConfig, Member, MembersRpc, Meta, Remote as RemoteProcesses, State,
-    discovery::{Schedule, StaticSeeds},
+    discovery::{Combined, Schedule, StaticSeeds},
     swim,
 };
 use purlin_consensus::{
@@ -23,7 +23,7 @@ use purlin_consensus::{
 };
 use purlin_coordination::catalogue::{Digests, GLOBAL};
 use purlin_core::{ClusterName, Incarnation, NodeId, NodeName, Outcome};
-use purlin_host::{BoxError, Host};
+use purlin_host::{BoxError, Host, known_members};
 use purlin_net::{
     CallError, CallOptions, ChannelId, Direction, Effect, FaultRule, GossipKeys, KeepAlive, Lane,
     PeerEvent, RefusalCode, Rejection, Rpc, TlsIdentity, Transport, TransportConfig,
@@ -31,6 +31,7 @@ use purlin_net::{
 use purlin_process::Processes;
 use tokio::{
     sync::broadcast::{self, error::RecvError},
+    task::JoinSet,
     time::Instant,
 };
 
@@ -49,6 +50,8 @@ use crate::{
 /// gateway of a second cluster with the same name, before it supersedes the first.
 const TAG_BITS: u32 = 20;
 const SILENT_AFTER_MIN: Duration = Duration::from_millis(1_600);
+/// The file with the last known gateways.
+const MEMBERS_FILE: &str = "global-members";
 const LEAVE_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -61,6 +64,7 @@ pub(super) struct Federation {
     /// The gateway of each cell to ask first.
     preferred: Mutex<BTreeMap<String, usize>>,
     events: tokio::sync::Mutex<broadcast::Receiver<PeerEvent>>,
+    _recorder: JoinSet<()>,
 }
 
 pub(super) fn has_tag(gateway: &NodeId, cell_id: u64) -> bool {
@@ -90,9 +94,13 @@ impl Federation {
         )?;
         let processes = Processes::new(transport.node().clone(), Arc::clone(clock));
         let remote = RemoteProcesses::start(&transport, &processes);
-        let cluster = Cluster::start(cluster, transport.clone(), Box::new(seeds), fork())?;
-        let (rpc, data) =
-            (MembersRpc::new(cluster.clone(), transport.clone(), rpc), host.data_dir()?);
+        let data = host.data_dir()?;
+        let (members, missing) = known_members::load(Some(data), MEMBERS_FILE);
+        let discovery = Combined::new(vec![Box::new(seeds), Box::new(missing)]);
+        let cluster = Cluster::start(cluster, transport.clone(), Box::new(discovery), fork())?;
+        let mut recorder = JoinSet::new();
+        recorder.spawn(members.run(Arc::downgrade(data), cluster.watch()));
+        let rpc = MembersRpc::new(cluster.clone(), transport.clone(), rpc);
         let mut config = RaftConfig::new(data.path().join("global"));
         let heartbeat = gateway.config.round_trip_max;
         config.timing =
@@ -124,6 +132,7 @@ impl Federation {
             digests,
             preferred: Mutex::default(),
             events: events.into(),
+            _recorder: recorder,
         })
     }
 

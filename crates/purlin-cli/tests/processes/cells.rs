@@ -74,7 +74,7 @@ fn a_backup_brings_tenants_global_keys_and_counters_into_a_new_federation() {
 }
 
 #[test]
-fn a_gateway_is_refused_once_the_list_beside_the_authority_revokes_it() {
+fn a_revoked_gateway_is_refused_until_it_has_a_new_certificate() {
     let user = Sandbox::new();
     let _up = start(&user, 3, 1);
     user.expect_exit(0, "cells home acme eu --standby none");
@@ -82,6 +82,24 @@ fn a_gateway_is_refused_once_the_list_beside_the_authority_revokes_it() {
     user.expect_exit(0, &format!("cert revoke ap--n3 --ca {}", user.path("up/cells-ca").display()));
     let put = ["--cluster", "ap", "cells", "put", "acme/plan", "iron"];
     wait_until("ap is refused", TIMEOUT, || (!user.run(&put).status.success()).then_some(()));
+
+    let (dir, ca) = (user.path("up/ap/n3"), user.path("up/cells-ca"));
+    let pid =
+        Pid::from_raw(std::fs::read_to_string(dir.join("pid")).unwrap().trim().parse().unwrap());
+    kill(pid, Signal::SIGKILL).unwrap();
+    wait_until("n3 has ended", TIMEOUT, || kill(pid, None).err());
+    let _node = user.spawn(&format!("node --data {}", dir.display()));
+    wait_until("the gateway does not start", TIMEOUT, || {
+        let status = user.run(&["--cluster", "ap", "status"]).stdout;
+        String::from_utf8_lossy(&status).contains("cannot join the federation").then_some(())
+    });
+    let files = dir.join("gateway");
+    std::fs::remove_dir_all(&files).unwrap();
+    user.expect_exit(
+        0,
+        &format!("cert issue ap--n3 --ca {} --out {}", ca.display(), files.display()),
+    );
+    user.wait_for_output("--cluster ap cells put acme/plan iron", "");
 }
 
 #[test]

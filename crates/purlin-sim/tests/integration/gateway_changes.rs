@@ -6,7 +6,9 @@ use purlin::{
 };
 use purlin_sim::{World, ms, secs};
 
-use crate::cells::{add, alarms, collect, configure, count, export, federation, on, publish};
+use crate::cells::{
+    VOTERS, add, alarms, collect, configure, count, export, federation, on, publish,
+};
 
 fn activate(world: &mut World, gateway: &'static str) {
     world.spawn(gateway, async |node: Node| {
@@ -77,4 +79,33 @@ fn a_node_raises_an_alarm_when_all_gateways_of_its_cell_are_down() {
     assert!(!alarms(&mut world, "a4").contains("no gateway is reachable"));
     world.crash("a1").crash("a2").crash("a3").run_for(secs(30)).unwrap();
     assert!(alarms(&mut world, "a4").contains("no gateway is reachable"));
+}
+
+#[test]
+fn gateways_that_restart_find_each_other_although_their_only_seed_is_gone() {
+    let mut world = World::builder(1).latency(ms(5), ms(10)).build();
+    world.start_cell("a", &["a1"], VOTERS, configure).unwrap();
+    let seed = format!("{}:7500", world.addr("a1").ip());
+    let setup = move |node| configure(node).set("cells.seeds", &seed);
+    world.start_cell("b", &["b1"], VOTERS, setup.clone()).unwrap();
+    world.start_cell("c", &["c1"], VOTERS, setup).unwrap().run_for(secs(15)).unwrap();
+    on(&mut world, "b1", async |node| node.cells().global().put("k", "1").await);
+    world.crash("a1").crash("b1").crash("c1");
+    world.restart("b1").unwrap().restart("c1").unwrap().run_for(secs(20)).unwrap();
+    on(&mut world, "b1", async |node| node.cells().global().put("k", "2").await);
+}
+
+#[test]
+fn a_node_that_refuses_calls_gets_the_gap_of_a_takeover() {
+    let mut world = federation(&["a1", "a2", "a3", "a4"]);
+    export(&mut world, &["a1", "b1"], &Export::topics("x"));
+    activate(&mut world, "a1");
+    let subscribe = |node: &Node| {
+        node.rpc().rpc().refuse_new();
+        node.pubsub().subscribe("x").unwrap()
+    };
+    let subscription = world.run_for(secs(10)).unwrap().at("a4", subscribe).unwrap();
+    activate(&mut world, "a2");
+    world.run_for(secs(20)).unwrap();
+    assert!(subscription.lagged() > 0);
 }

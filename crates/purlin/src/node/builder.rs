@@ -13,14 +13,14 @@ use purlin_cluster::{Cluster, MembersRpc, Remote, discovery::Discovery};
 use purlin_host::{
     Capability, Host,
     config::value::Raw,
-    high_water,
+    high_water, known_members,
     node::{Joined, Parts},
 };
 use purlin_net::{ChannelSpec, GossipKeys, Rpc, TlsIdentity, Transport};
 use purlin_process::{ProcessLimits, Processes};
 
 use super::{
-    Inner, Node, history, known_members,
+    Inner, Node, history,
     network::{cluster_config, discovery, local_url, transport_config},
     services::{self, Service},
 };
@@ -297,7 +297,7 @@ impl NodeBuilder {
             transport_config.history = history::load(data)?;
             transport_config.has_earlier_data = history::has_earlier_data(data, has_voters)?;
         }
-        let (recorder, missing_members) = known_members::load(data.as_deref());
+        let (recorder, missing_members) = known_members::load(data.as_deref(), known_members::FILE);
         transport_config.stored_addresses = missing_members.by_name();
         let stored_history = transport_config.history.clone();
         super::credentials::set_store(&mut transport_config, data.as_deref());

@@ -44,7 +44,8 @@ pub(super) fn has_earlier_data(data: &DataDir, has_voters: bool) -> Result<bool,
     } else if !data.was_used() {
         data.replace(&data.path().join(AWAITED_FILE), "")?;
     }
-    let is_new = data.read(AWAITED_FILE)?.is_some() && !super::known_members::has_met_any(data);
+    let is_new =
+        data.read(AWAITED_FILE)?.is_some() && !purlin_host::known_members::has_met_any(data);
     Ok(data.was_used() && !is_new)
 }
 

@@ -2,10 +2,13 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use purlin_host::measure::{ITEMS_MAX, NodeFacts, Usage, keep_worst, millis, usage};
+use purlin_host::{
+    known_members::MissingMembers,
+    measure::{ITEMS_MAX, NodeFacts, Usage, keep_worst, millis, usage},
+};
 use purlin_reviewer::{Review, ReviewCapability};
 
-use super::{Node, known_members::MissingMembers, network::cluster_config};
+use super::{Node, network::cluster_config};
 use crate::config::Kind;
 
 /// The keys that checks read from every member, with their values in a build that lacks them.

@@ -20,8 +20,8 @@ use tokio::time::Instant;
 
 use crate::DataDir;
 
-/// One line per member: its name and its address.
-const FILE: &str = "members";
+/// The file of a node's own cluster. It has one line per member: its name and its address.
+pub const FILE: &str = "members";
 
 /// The maximum number of members that are stored.
 const MEMBERS_MAX: usize = 32;
@@ -36,36 +36,45 @@ type Addresses = BTreeMap<NodeName, SocketAddr>;
 
 /// The stored members that this incarnation has not seen yet, as a source of discovery.
 #[derive(Debug, Clone)]
-pub(super) struct MissingMembers {
+pub struct MissingMembers {
     missing: watch::Receiver<Addresses>,
     reported: BTreeSet<SocketAddr>,
 }
 
 /// Keeps the file and the [`MissingMembers`] up to date.
-pub(super) struct Recorder {
+#[derive(Debug)]
+pub struct Recorder {
+    file: &'static str,
     missing: watch::Sender<Addresses>,
     stored: Addresses,
 }
 
 /// Reads the stored members. Skips what is unreadable, because the addresses are only hints.
-pub(super) fn load(data: Option<&DataDir>) -> (Recorder, MissingMembers) {
-    let text = data.and_then(|data| data.read(FILE).ok().flatten());
+#[must_use]
+pub fn load(data: Option<&DataDir>, file: &'static str) -> (Recorder, MissingMembers) {
+    let text = data.and_then(|data| data.read(file).ok().flatten());
     let stored = decode(&text.unwrap_or_default());
     let (sender, missing) = watch::channel(stored.clone());
-    (Recorder { missing: sender, stored }, MissingMembers { missing, reported: BTreeSet::new() })
+    (
+        Recorder { file, missing: sender, stored },
+        MissingMembers { missing, reported: BTreeSet::new() },
+    )
 }
 
 /// Whether a node with this data dir may ever have seen another member.
-pub(super) fn has_met_any(data: &DataDir) -> bool {
+#[must_use]
+pub fn has_met_any(data: &DataDir) -> bool {
     !matches!(data.read(FILE), Ok(None))
 }
 
 impl MissingMembers {
-    pub(super) fn by_name(&self) -> Addresses {
+    #[must_use]
+    pub fn by_name(&self) -> Addresses {
         self.missing.borrow().clone()
     }
 
-    pub(super) fn addresses(&self) -> BTreeSet<SocketAddr> {
+    #[must_use]
+    pub fn addresses(&self) -> BTreeSet<SocketAddr> {
         self.missing.borrow().values().copied().collect()
     }
 }
@@ -89,7 +98,7 @@ impl Discovery for MissingMembers {
 }
 
 impl Recorder {
-    pub(super) async fn run(mut self, data: Weak<DataDir>, mut views: Watch) {
+    pub async fn run(mut self, data: Weak<DataDir>, mut views: Watch) {
         let started = Instant::now();
         loop {
             let view = views.view();
@@ -102,7 +111,7 @@ impl Recorder {
             let members = to_store(&view, &self.missing.borrow());
             if members == self.stored {
                 views.changed().await;
-            } else if DataDir::store_if_open(&data, FILE, encode(&members)).await {
+            } else if DataDir::store_if_open(&data, self.file, encode(&members)).await {
                 self.stored = members;
                 tokio::time::sleep(WRITE_INTERVAL).await;
             } else {
