@@ -486,7 +486,15 @@ impl Engine {
     /// Estimates the disk space of another copy: the stored state, and the log that it may be built from.
     pub(crate) async fn copy_bytes(&self) -> u64 {
         let stored = self.0.snapshots.stored_bytes().await;
-        stored + stored.min(self.0.config.snapshot_every_bytes)
+        let applied = self.0.applied.bytes_since_snapshot.load(Ordering::Relaxed);
+        let is_purged = self.0.raft.metrics().borrow_watched().purged.is_some();
+        let log = match (is_purged, self.rows()) {
+            (false, _) => applied.max(stored),
+            (true, None) => applied,
+            // A checkpoint lacks only the latest entries.
+            (true, Some(_)) => 0,
+        };
+        stored + log.min(self.0.config.snapshot_every_bytes)
     }
 
     /// Waits until a command is refused here because the disk is full.

@@ -25,6 +25,7 @@ mod quiet;
 mod recovery;
 mod reopen;
 mod replicas;
+mod space;
 mod voter_choice;
 
 use std::{
@@ -132,6 +133,7 @@ struct Inner {
     pauses: Arc<Mutex<Pauses>>,
     /// The groups that have no engine here, because their snapshot is damaged and cannot be replaced yet.
     unusable: Mutex<BTreeSet<u64>>,
+    reservations: tokio::sync::Mutex<space::Reservations>,
     /// The first unreadable entry of each log that had one when its group was last opened.
     damaged_logs: Mutex<BTreeMap<u64, u64>>,
 }
@@ -258,6 +260,7 @@ impl Raft {
             opening: tokio::sync::Mutex::default(),
             registrar: OnceLock::new(),
             unusable: Mutex::default(),
+            reservations: tokio::sync::Mutex::default(),
             damaged_logs: Mutex::default(),
         });
         let rpc = inner.rpc.rpc();

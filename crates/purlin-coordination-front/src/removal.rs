@@ -328,7 +328,8 @@ async fn remove_from_group(
             .retain(|it| staying.contains(it) || !marks.contains_key(&(it.clone(), Mark::Removal)));
         if needs_successor(&staying) && !available.is_subset(&staying) {
             let placed_as = if is_on_all_voters(node, &group.name) { MAIN } else { &group.name };
-            available = &available - &(&catalogue.nodes_without_space(placed_as).await - &staying);
+            let disks = catalogue.disks(placed_as, None).await;
+            available.retain(|it| staying.contains(it) || disks.refusal(it).is_none());
         }
         // A down node has no vote to lose, so its removal cannot make the group worse.
         if view.get(name).is_some_and(|it| it.is_reachable()) {

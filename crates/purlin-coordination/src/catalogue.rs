@@ -67,6 +67,7 @@ pub use self::{
     moves::Unfinished,
     recovery::{Remedy, Step},
     settings::{Autopilot, Wanted},
+    space::Disks,
     survey::Survey,
 };
 use crate::{

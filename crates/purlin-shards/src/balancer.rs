@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
+use purlin_consensus::{ManageError, Raft};
 use purlin_coordination::catalogue::plan::{HostState, Plan, Step, next_step};
 use purlin_core::NodeName;
 use purlin_host::Alarm;
@@ -118,7 +119,7 @@ impl Inner {
     /// Takes one step for each shard that needs one. Returns whether any shard is not at rest.
     async fn round(&self, table: &Table, survey: &Survey, memory: &mut Memory) -> bool {
         let shards = table.shards();
-        let steps = self.steps(table, &shards, survey, memory);
+        let steps = self.steps(table, &shards, survey, memory).await;
         let results = steps.iter().map(|(at, step)| self.take(&shards[*at], step, survey));
         let results = join_all(Vec::from_iter(results)).await;
         let mut failing = std::mem::take(&mut memory.failing);
@@ -140,7 +141,7 @@ impl Inner {
         !steps.is_empty() || shards.iter().any(moves)
     }
 
-    fn steps(
+    async fn steps(
         &self,
         table: &Table,
         shards: &[Listed<'_>],
@@ -157,12 +158,15 @@ impl Inner {
             }
         }
         let moves_max = self.tuning.lock().moves_max;
-        let mut plan = Plan::new(&survey.hosts, groups.clone());
-        for (at, voters) in (moving..moves_max).map_while(|_| plan.next_move()) {
-            steps.push((
-                at,
-                Step::Record(Shard { target: Some(voters), ..shards[at].shard.clone() }),
-            ));
+        let plan = || Plan::new(&survey.hosts, groups.clone());
+        // The nodes measure their files only if a move is wanted.
+        if moving < moves_max && plan().next_move().is_some() {
+            let disks = self.disks(survey).await;
+            let mut plan = plan().limited_to(disks.capacity(shards.iter().map(|it| &it.group)));
+            for (at, voters) in (moving..moves_max).map_while(|_| plan.next_move()) {
+                let shard = Shard { target: Some(voters), ..shards[at].shard.clone() };
+                steps.push((at, Step::Record(shard)));
+            }
         }
         if moves_max == 0 || moving > 0 || !steps.is_empty() {
             return steps;
@@ -189,7 +193,14 @@ impl Inner {
                 let before = survey.shards.get(group).map(|led| led.members.listed());
                 let changed =
                     self.raft.replace_members(group, before, voters, learners, STEP_WITHIN);
-                changed.await.map_err(|error| error.to_string())
+                match changed.await {
+                    // Cancels the move, so that the next plan can choose another node.
+                    Err(ManageError::Refused(why)) if why.ends_with(Raft::NO_SPACE) => {
+                        let shard = Shard { target: Some(voters.clone()), ..it.shard.clone() };
+                        self.record(it, &shard).await.map_err(|error| error.to_string())
+                    }
+                    result => result.map_err(|error| error.to_string()),
+                }
             }
             Step::Transfer(to) => {
                 metrics::counter!("purlin_shards_leader_transfers_total").increment(1);
@@ -268,7 +279,7 @@ fn alarms(shards: &[Listed<'_>], survey: &Survey, memory: &Memory) -> Vec<Alarm>
         let short: Vec<_> = up.into_iter().filter(is_short).collect();
         if !short.is_empty() {
             let text = format!(
-                "{} of {id} has fewer than {} replicas: add a node unless moves are under way, and check \
+                "{} of {id} has fewer than {} replicas: add a node with disk space unless moves are under way, and check \
                  that shards.moves_max is not 0",
                 label(&short),
                 store[0].layout.replicas

@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
 use purlin_consensus::ManageError;
-use purlin_coordination::catalogue::plan::{HostState, Plan};
+use purlin_coordination::catalogue::plan::HostState;
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -107,13 +107,19 @@ impl Inner {
         let mut missing: Vec<_> = next.shards.iter().flat_map(|shard| &shard.voters).collect();
         missing
             .retain(|it| survey.hosts.get(*it).is_none_or(|it| it.state != HostState::Available));
-        let plan = Plan::new(&survey.hosts, survey.groups(&directory.table));
+        let others = self.choose_voters(
+            &directory.table,
+            &survey,
+            Some(&layout.id),
+            next.shards.len(),
+            layout.replicas,
+        );
         let voters = match failure {
             None => None,
             Some(error) if missing.is_empty() => {
                 return Err(ShardError::Unavailable(error.to_string()));
             }
-            Some(_) => Some(plan.place(next.shards.len(), layout.replicas).ok_or_else(|| {
+            Some(_) => Some(others.await.ok_or_else(|| {
                 ShardError::Unavailable(format!("its shards wait for {}", list(missing)))
             })?),
         };

@@ -10,7 +10,7 @@ use std::{
 use parking_lot::Mutex;
 use purlin_cluster::MembersRpc;
 use purlin_consensus::{Group, Machine, Raft};
-use purlin_coordination::catalogue::plan::{HostState, Plan, REPLICAS_MAX};
+use purlin_coordination::catalogue::plan::{HostState, REPLICAS_MAX};
 use purlin_coordination::{Coordinator, catalogue::Catalogue, machine::shard::SHARDS_MAX};
 use purlin_core::{Advice, NodeName, watch};
 use purlin_host::{Alarm, DataDir};
@@ -126,7 +126,7 @@ impl Shards {
         let has_count = |it: &Option<Generation>| it.as_ref().is_some_and(|it| it.count() == count);
         let voters = match has_count(&layout.current) || has_count(&layout.next) {
             true => Vec::new(),
-            false => Box::pin(inner.place(count, layout.replicas)).await?,
+            false => Box::pin(inner.place(Some(&id), count, layout.replicas)).await?,
         };
         let changed = inner.change(&id, |layout, revision| {
             match (has_count(&layout.current), &layout.next) {
@@ -155,7 +155,7 @@ impl Shards {
     pub async fn set_replicas(&self, name: &str, replicas: usize) -> Result<(), ShardError> {
         check_replicas(replicas)?;
         // Refuses more replicas than nodes.
-        Box::pin(self.inner()?.place(1, replicas)).await?;
+        Box::pin(self.inner()?.place(None, 1, replicas)).await?;
         Box::pin(self.change_all_kinds(name, |layout| layout.replicas = replicas)).await
     }
 
@@ -215,7 +215,16 @@ impl Shards {
                 "{name} is an event scope: pass --kind events"
             )));
         }
-        let hosts = Box::pin(inner.survey(&inner.directory().table)).await.hosts;
+        let directory = inner.directory();
+        let hosts = Box::pin(inner.survey(&directory.table)).await.hosts;
+        let listed =
+            directory.table.shards().into_iter().find(|it| it.layout.id == id && it.index == index);
+        if let Some((it, to)) =
+            listed.zip(to).filter(|(it, to)| it.shard.nodes().all(|node| node != *to))
+            && let Some(why) = inner.catalogue.disks(&it.group, None).await.refusal(to)
+        {
+            return Err(ShardError::Invalid(why));
+        }
         let zone = |node: &NodeName| hosts.get(node).and_then(|host| host.zone.as_deref());
         let invalid = |text: String| Err(ShardError::Invalid(text));
         let moved = inner.change(&id, |layout, _| {
@@ -242,7 +251,7 @@ impl Shards {
                 )));
             } else if hosts.get(to).is_none_or(|host| host.state != HostState::Available) {
                 return invalid(format!(
-                    "{to} cannot hold a shard: it must be an alive member, with shards.host set"
+                    "{to} cannot hold a shard: it must be an alive member, with shards.host set, disk space and no hold"
                 ));
             } else if !voters.contains(&from) {
                 return invalid(format!("{from} has no replica of shard {index}"));
@@ -439,7 +448,7 @@ impl Inner {
             None => self.read(id).await?,
         };
         if layout.is_none() {
-            let voters = self.place(count, replicas).await?;
+            let voters = self.place(None, count, replicas).await?;
             let recorded = self.update(id, |layout, revision| {
                 let first = || Generation::new(revision, voters.clone());
                 layout.get_or_insert_with(|| Layout::new(id.clone(), replicas, first()));
@@ -464,6 +473,7 @@ impl Inner {
 
     async fn place(
         self: &Arc<Self>,
+        copied: Option<&StoreId>,
         count: u32,
         replicas: usize,
     ) -> Result<Vec<Names>, ShardError> {
@@ -476,10 +486,15 @@ impl Inner {
         }
         let survey = self.survey(&table).await;
         let available = survey.hosts.values().filter(|it| it.state == HostState::Available).count();
-        Plan::new(&survey.hosts, survey.groups(&table)).place(count as usize, replicas).ok_or_else(|| {
+        self.choose_voters(&table, &survey, copied, count as usize, replicas).await.ok_or_else(|| {
+            if let Some(id) = copied.filter(|_| available >= replicas) {
+                return ShardError::Unavailable(format!(
+                    "the nodes lack the disk space for a second copy of {id}: enlarge their disks, or add nodes"
+                ));
+            }
             ShardError::Unavailable(format!(
                 "{replicas} replicas need as many nodes, but {available} can hold shards: a node must be \
-                 alive, run this release, and have raft.voters and shards.host set"
+                 alive, run this release, have raft.voters and shards.host set, and have disk space and no hold"
             ))
         })
     }

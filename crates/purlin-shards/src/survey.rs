@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use purlin_cluster::{Member, View};
 use purlin_consensus::{GroupStatus, Raft, Role};
-use purlin_coordination::catalogue::plan::{Group, Host, HostState, Hosts, Members};
+use purlin_coordination::catalogue::{
+    Disks,
+    plan::{Group, Host, HostState, Hosts, Members, Plan},
+};
 use purlin_coordination::{Coordination, machine::shard::Stage};
 use purlin_core::{NodeId, NodeName};
 use purlin_net::{
@@ -14,7 +17,11 @@ use purlin_net::{
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
-use crate::{directory::Table, layout::Names, shards::Inner};
+use crate::{
+    directory::Table,
+    layout::{Names, StoreId},
+    shards::Inner,
+};
 
 /// Earlier releases give every new method under `purlin.` the grant of operations.
 pub(crate) const METHOD: &str = "purlin-shards.survey";
@@ -199,6 +206,33 @@ impl Inner {
             }
         }
         Survey { hosts, shards, rebuilding }
+    }
+
+    /// Asks for the sizes of all shards, and for the space of the nodes that could take one.
+    pub(crate) async fn disks(&self, survey: &Survey) -> Disks {
+        let available = survey.hosts.iter().filter(|(_, it)| it.state == HostState::Available);
+        let leaders = survey.shards.values().map(|it| &it.members.leader);
+        let nodes = available.map(|(node, _)| node).chain(leaders).cloned().collect();
+        self.catalogue.disks(Raft::PLACED_PREFIX, Some(&nodes)).await
+    }
+
+    /// Chooses the voters of `count` new shards, with disk space for the keys of the store `copied`.
+    #[purlin_macros::compiled_once]
+    pub(crate) async fn choose_voters(
+        &self,
+        table: &Table,
+        survey: &Survey,
+        copied: Option<&StoreId>,
+        count: usize,
+        replicas: usize,
+    ) -> Option<Vec<Names>> {
+        let own = table.shards().into_iter().filter(|it| Some(&it.layout.id) == copied);
+        let bytes: u64 = own.filter_map(|it| Some(survey.shards.get(&it.group)?.size?.1)).sum();
+        let mut plan = Plan::new(&survey.hosts, survey.groups(table));
+        if bytes > 0 {
+            plan = plan.limited_to(self.disks(survey).await.capacity([]));
+        }
+        plan.place(count, replicas, bytes / count as u64)
     }
 
     /// Makes the leader of `main` follow the table now. Otherwise it finds the first store at its next check.

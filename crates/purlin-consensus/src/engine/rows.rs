@@ -16,7 +16,7 @@ use std::{
     io,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
 };
 
@@ -37,6 +37,10 @@ use crate::{disk::read_checked, erased::ErasedMachine, machine::QueryReply};
 
 /// The free space that a write needs apart from its rows, for redb's own pages.
 const SPACE_RESERVE: u64 = 256 << 10;
+/// A checkpoint begins at the latest when its rows are this fraction of the free space, but not below the minimum.
+/// A member that catches up would otherwise collect more rows than it may write.
+const FREE_SPACE_FRACTION: u64 = 32;
+const CHECKPOINT_BYTES_MIN: usize = 1 << 20;
 
 /// A group's open file of rows, before its engine starts.
 pub(crate) struct OpenRows {
@@ -114,10 +118,12 @@ pub(super) struct RowStore {
     sizes: Mutex<LogSizes>,
     /// Wakes the maintenance task.
     wake: Arc<Notify>,
-    /// Notified when a checkpoint begins or the file is closed.
+    /// Notified when a checkpoint begins, its size grows or the file is closed.
     frozen: Notify,
     /// Whether a checkpoint is waiting for free disk space.
     lacks_space: AtomicBool,
+    /// The bytes of rows at which the next checkpoint begins.
+    checkpoint_bytes: AtomicUsize,
     damage: Mutex<Option<String>>,
     export: Mutex<Option<Export>>,
     /// The rows received so far from a leader, once their file is open.
@@ -137,11 +143,13 @@ impl RowStore {
             wake: Arc::default(),
             frozen: Notify::new(),
             lacks_space: AtomicBool::new(false),
+            checkpoint_bytes: AtomicUsize::new(0),
             damage: Mutex::new(rows.damage),
             export: Mutex::new(None),
             incoming: tokio::sync::Mutex::default(),
         };
         store.watch(store.newest().file());
+        store.size_next_checkpoint();
         store
     }
 
@@ -168,6 +176,16 @@ impl RowStore {
         self.files.free_bytes().is_none_or(|free| free >= 4 * bytes as u64 + SPACE_RESERVE)
     }
 
+    /// While a checkpoint waits for space, the configured size applies, so that reads continue for longer.
+    fn size_next_checkpoint(&self) {
+        let free = self.files.free_bytes().filter(|_| !self.lacks_space()).unwrap_or(u64::MAX);
+        let fraction = usize::try_from(free / FREE_SPACE_FRACTION).unwrap_or(usize::MAX);
+        let bytes = self.config.checkpoint_bytes.min(fraction.max(CHECKPOINT_BYTES_MIN));
+        if self.checkpoint_bytes.swap(bytes, Ordering::Relaxed) < bytes {
+            self.frozen.notify_waiters();
+        }
+    }
+
     /// Records applied entries up to `index`. The caller holds the write lock on the state.
     pub(super) fn record_applied(&self, index: u64, entries: u64, bytes: u64, row_bytes: usize) {
         self.sizes.lock().record(index, entries, bytes);
@@ -184,7 +202,7 @@ impl RowStore {
 
     fn is_urgent(&self, unsaved: &Unsaved) -> bool {
         unsaved.is_requested
-            || unsaved.row_bytes >= self.config.checkpoint_bytes
+            || unsaved.row_bytes >= self.checkpoint_bytes.load(Ordering::Relaxed)
             || unsaved.entries >= self.config.snapshot_every
             || unsaved.log_bytes >= self.config.snapshot_every_bytes
     }
@@ -201,7 +219,7 @@ impl RowStore {
         loop {
             let frozen = self.frozen.notified();
             self.check()?;
-            if self.unsaved.lock().row_bytes / 2 < self.config.checkpoint_bytes {
+            if self.unsaved.lock().row_bytes / 2 < self.checkpoint_bytes.load(Ordering::Relaxed) {
                 return Ok(());
             }
             frozen.await;

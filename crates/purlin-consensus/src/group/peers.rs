@@ -23,6 +23,7 @@ pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 const ELIGIBILITY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Asks a node that uses the group whether it can take a vote. Release 0.1.2 checks only its disk.
+/// A request with a size also reserves that much space, and a refusal then follows the reply.
 pub(crate) const ELIGIBLE: Method<(), ()> = Method::new("raft.room");
 
 /// Asks a member for the highest machine version that it supports.

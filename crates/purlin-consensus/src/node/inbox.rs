@@ -75,10 +75,18 @@ impl RawHandler for Inbox {
         }
         if let (RequestKind::Eligible, Some(inner), Some(group)) = (self.kind, &inner, &group_state)
         {
-            let is_eligible = Raft(Arc::clone(inner)).has_disk_space() && group.accepts_vote();
-            if let Some(responder) = request.responder.take() {
-                // Sending fails only if the caller is no longer waiting.
-                drop(responder.reply(|into| into.encode(&is_eligible)));
+            let (raft, name) = (Raft(Arc::clone(inner)), group.name.clone());
+            let is_eligible = raft.has_disk_space() && group.accepts_vote();
+            // Sending fails only if the caller is no longer waiting.
+            match (body.try_into().map(u64::from_le_bytes), request.responder.take()) {
+                (Ok(bytes), Some(responder)) => drop(tokio::spawn(async move {
+                    let refusal = raft.reserve(&name, bytes).await;
+                    drop(responder.reply(|into| into.encode(&(is_eligible, refusal))));
+                })),
+                (Err(_), Some(responder)) => {
+                    drop(responder.reply(|into| into.encode(&is_eligible)))
+                }
+                (_, None) => {}
             }
             return;
         }

@@ -14,7 +14,7 @@ use purlin_core::{Deadline, NodeName, Outcome};
 use purlin_net::rpc::Method;
 use serde::{Deserialize, Serialize};
 
-use super::{GroupError, Inner, ManageError, Raft, check_voters, leaving, voter_choice};
+use super::{GroupError, Inner, ManageError, Raft, check_voters, leaving, space, voter_choice};
 use crate::{
     engine::{ChangeError, Engine, ProposeError},
     error::CommandError,
@@ -171,6 +171,17 @@ pub(super) async fn execute(
                         ));
                     }
                 }
+                let now = engine.status();
+                if now.leader.as_ref() == Some(engine.me()) {
+                    for new in &(voters | learners) - &(&now.voters | &now.learners) {
+                        let bytes = engine.copy_bytes().await;
+                        if let Err(why) =
+                            space::reserve_on(group_state, &new, bytes, TARGET_REPLY_TIMEOUT).await
+                        {
+                            return ManageReply::Refused(why);
+                        }
+                    }
+                }
                 engine.change(voters, learners, replaces.as_ref()).await.into()
             }
             ManageRequest::Readmit { name, log } => engine.readmit(name, *log).await.into(),
@@ -299,6 +310,7 @@ impl Raft {
     /// [`ManageError`]. [`ManageError::outcome`] says whether the change may have been made.
     /// Calling again with the same members completes a partial change. The change is refused if no
     /// majority of `voters` replies to the leader, or if their holds, disks or links leave none.
+    /// Each new member needs the disk space for its copy.
     ///
     /// # Cancel safety
     /// If the future is dropped, the change may be partly done. Call again.

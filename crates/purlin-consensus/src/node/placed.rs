@@ -11,14 +11,10 @@ use std::{
 
 use purlin_cluster::swim::State;
 use purlin_core::NodeName;
-use purlin_store::SharedLog;
 use tokio::time::Instant;
 
 use super::{Raft, group_id};
 use crate::{Group, Machine, engine::Engine};
-
-/// With less free space, a log works only until it has filled its reserved segments. The alarm `disk` has the same limit.
-const FREE_BYTES_MIN: u64 = 16 << 20;
 
 #[doc(hidden)]
 impl Raft {
@@ -32,32 +28,6 @@ impl Raft {
         let groups = self.0.groups.read();
         let running = groups.get(&group_id(name)).filter(|it| it.kind.name == M::NAME)?;
         Some(Group::new(Arc::clone(&running.group_state)))
-    }
-
-    /// Whether this node's disk accepts entries, and has space for another segment of the log.
-    #[must_use]
-    pub fn has_disk_space(&self) -> bool {
-        self.spare_bytes().is_some()
-    }
-
-    /// Returns how many bytes can be stored before [`Raft::has_disk_space`] is false, or `None` if it is.
-    #[must_use]
-    pub fn spare_bytes(&self) -> Option<u64> {
-        if self.0.registrar.get().is_some_and(|it| it.disk_hangs()) {
-            return None;
-        }
-        let health = self.0.log.lock().as_ref().map(SharedLog::health);
-        health.filter(|it| it.has_space() && !it.has_failed())?;
-        // Some file systems report no size at all.
-        let space = self.0.disk.space(&self.0.config.dir).filter(|(_, total)| *total > 0);
-        space.map_or(u64::MAX, |(free, _)| free).checked_sub(FREE_BYTES_MIN)
-    }
-
-    /// Estimates the disk space that a new member of group `name` needs. `None` unless this node has entries of it.
-    #[purlin_macros::compiled_once]
-    pub async fn copy_bytes(&self, name: &str) -> Option<u64> {
-        let engine = self.engine(name).ok().filter(|it| it.last().is_some())?;
-        Some(engine.copy_bytes().await)
     }
 
     /// Whether such a group was recovered without this node's log, which then cannot join it again.

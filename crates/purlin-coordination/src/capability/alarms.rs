@@ -18,7 +18,7 @@ pub(super) fn of(running: &Running) -> Vec<Alarm> {
     }));
     let refusals = statuses.iter().filter_map(|status| match status.role {
         Role::Leader => refusal(raft, status),
-        _ => halted_follower(status),
+        _ => halted_follower(status).or_else(|| follower_without_space(raft, &status.name)),
     });
     alarms.extend(refusals.take(ITEMS_MAX));
     alarms.extend(running.catalogue.alarms());
@@ -32,6 +32,16 @@ fn halted_follower(status: &GroupStatus) -> Option<Alarm> {
         "this follower of group {name} has halted at entry {index} ({why:.200}): resume the group only if all members have"
     );
     Some(Alarm::error("group", text))
+}
+
+/// A full disk has an alarm of its own, but a checkpoint can need more than its limit.
+fn follower_without_space(raft: &Raft, name: &str) -> Option<Alarm> {
+    (raft.lacks_space(name) && raft.has_disk_space()).then(|| {
+        let text = format!(
+            "this member of group {name} lacks the disk space for a checkpoint: enlarge the volume"
+        );
+        Alarm::error("disk", text)
+    })
 }
 
 /// Says why a group that this node leads with a majority refuses writes.

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use purlin_consensus::{GroupStatus, Role, placement};
+use purlin_consensus::{GroupStatus, Raft, Role, placement};
 use purlin_core::NodeName;
 use purlin_host::GroupMembers;
 use tokio::{
@@ -336,7 +336,11 @@ impl Catalogue {
     async fn confirm(&self, group: &str, voters: &Names, hosts: &mut Hosts) -> Result<(), String> {
         let (eligible, marks) = tokio::join!(self.0.raft.eligible_for(group), self.marks());
         let marks = marks.map_err(|error| error.to_string())?;
-        let survey = self.survey_of(Some(voters | &eligible), vec![group.to_owned()]).await;
+        let asked = voters | &eligible;
+        let (survey, disks) = tokio::join!(
+            self.survey_of(Some(asked.clone()), vec![group.to_owned()]),
+            self.disks(group, Some(&asked))
+        );
         if let Some(node) = survey.without_method.first() {
             return Err(format!("{node} runs an earlier release"));
         }
@@ -347,7 +351,8 @@ impl Catalogue {
                 HostState::Available if survey.is_excluded(node, &self.0.me, group) => false,
                 HostState::Gone => !has_replied,
                 _ => {
-                    has_replied && !is_marked && (voters.contains(node) || eligible.contains(node))
+                    let can_join = eligible.contains(node) && disks.refusal(node).is_none();
+                    has_replied && !is_marked && (voters.contains(node) || can_join)
                 }
             };
             if !is_confirmed {
@@ -398,18 +403,26 @@ impl Catalogue {
             marks.keys().all(|it| it.0 != *node) && !survey.is_excluded(node, &self.0.me, group)
         });
         match next_step(&moving, &own, &hosts) {
-            None => Ok(()),
+            None => return Ok(()),
             Some(Step::Change(voters, learners)) => {
-                self.set_members(group, now, &voters, &(&learners | &others)).await
+                match self.set_members(group, now, &voters, &(&learners | &others)).await {
+                    Err(why) if why.contains(Raft::NO_SPACE) => {}
+                    result => return result,
+                }
             }
             Some(Step::Transfer(to)) => {
-                self.0.raft.transfer(group, &to, STEP_WITHIN).await.map_err(|it| it.to_string())
+                return self
+                    .0
+                    .raft
+                    .transfer(group, &to, STEP_WITHIN)
+                    .await
+                    .map_err(|it| it.to_string());
             }
-            Some(Step::Record(_)) => {
-                self.set_members(group, now, &now.voters, &others).await?;
-                self.want(copy, group, Some(Wanted::growing(wanted.size, now.voters.clone()))).await
-            }
+            Some(Step::Record(_)) => {}
         }
+        // The move is cancelled, so that the next plan can choose another node.
+        self.set_members(group, now, &now.voters, &others).await?;
+        self.want(copy, group, Some(Wanted::growing(wanted.size, now.voters.clone()))).await
     }
 
     async fn set_members(

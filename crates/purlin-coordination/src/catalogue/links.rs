@@ -11,9 +11,8 @@ use purlin_net::rpc::{Method, ServeError};
 use super::{Catalogue, MAIN, Survey, plan::Names, survey::SURVEY_WITHIN};
 
 pub(crate) const LINKS_METHOD: &str = "purlin-catalogue.links";
-/// Lists those of the named nodes that do not reply to the receiver. With the flag, it calls only the voters of its groups.
-const LINKS: Method<(Names, bool), Names> = Method::new(LINKS_METHOD);
-const LINKS_WITHIN: Duration = SURVEY_WITHIN.saturating_mul(2);
+/// Lists those of the named nodes that do not reply to the receiver in time. With the flag, it calls only the voters of its groups.
+const LINKS: Method<(Names, bool, Duration), Names> = Method::new(LINKS_METHOD);
 
 fn voters(replica: &Replica) -> impl Iterator<Item = &NodeName> {
     replica.voters.iter().flatten().map(|(voter, ..)| voter)
@@ -33,7 +32,7 @@ impl Catalogue {
                 nodes.insert(node.clone());
             }
         }
-        for (node, missed) in self.missed_nodes(nodes, true).await {
+        for (node, missed) in self.missed_nodes(nodes, true, SURVEY_WITHIN).await {
             for replica in survey.replicas.entry(node).or_default().values_mut() {
                 for (voter, _, is_linked) in replica.voters.iter_mut().flatten() {
                     *is_linked &= !missed.contains(voter);
@@ -47,21 +46,27 @@ impl Catalogue {
         &self,
         nodes: Names,
         only_voters: bool,
+        within: Duration,
     ) -> BTreeMap<NodeName, Names> {
         let others = nodes.iter().filter(|it| **it != self.0.me).cloned().collect();
-        let request = (nodes, only_voters);
+        let request = (nodes, only_voters, within);
         let (replies, own) = tokio::join!(
-            self.0.rpc.call_each(others, LINKS, &request, LINKS_WITHIN),
+            self.0.rpc.call_each(others, LINKS, &request, 2 * within),
             self.unreachable(request.clone())
         );
         let replies = replies.into_iter().filter_map(|(node, reply)| Some((node, reply.ok()?)));
         replies.chain([(self.0.me.clone(), own)]).collect()
     }
 
-    async fn unreachable(&self, (mut nodes, only_voters): (Names, bool)) -> Names {
+    async fn unreachable(
+        &self,
+        (mut nodes, only_voters, within): (Names, bool, Duration),
+    ) -> Names {
         let own = Names::from_iter(self.0.raft.replicas().values().flat_map(voters).cloned());
         nodes.retain(|it| !only_voters || own.contains(it));
-        let survey = self.survey_of(Some(nodes.clone()), vec![MAIN.to_owned()]).await;
+        let survey = self
+            .survey_within(Some(nodes.clone()), vec![MAIN.to_owned()], within.min(SURVEY_WITHIN))
+            .await;
         nodes.retain(|it| !survey.has_reply(it));
         nodes
     }

@@ -12,7 +12,7 @@ fn list(nodes: &Names) -> String {
 
 impl Catalogue {
     /// Explains why `group` must not have these `voters`, because of holds, disks or links.
-    /// It waits for `main` for only a part of `within`, because other groups can change without `main`.
+    /// It waits for only a part of `within`, because a group can change without `main` or a silent member.
     #[purlin_macros::compiled_once]
     pub async fn voters_refusal(
         &self,
@@ -20,10 +20,11 @@ impl Catalogue {
         voters: &Names,
         within: Duration,
     ) -> Option<String> {
-        let (marks, survey, without_space) = tokio::join!(
-            self.known_marks(SURVEY_WITHIN.min(within / 4)),
-            self.survey_of(None, vec![group.to_owned()]),
-            self.nodes_without_space(group)
+        let within = SURVEY_WITHIN.min(within / 5);
+        let (marks, survey, disks) = tokio::join!(
+            self.known_marks(within),
+            self.survey_within(None, vec![group.to_owned()], within),
+            self.disks_within(group, None, within)
         );
         let is_majority = |nodes: &Names| nodes.len() * 2 > voters.len();
         let view = self.0.rpc.cluster().view();
@@ -43,30 +44,24 @@ impl Catalogue {
             });
         }
         let present = survey.majorities(&Names::new()).into_iter().find(|it| it.group == group)?;
-        let mut too_small = &without_space & voters;
-        too_small.retain(|node| !present.has_voter(node));
-        if !too_small.is_empty() {
-            return Some(format!(
-                "the disk of {} is full, hangs or is too small for the copies that a voter of group {group} needs: \
-                 enlarge it, or choose other voters",
-                list(&too_small)
-            ));
+        let mut new = voters.iter().filter(|node| !present.has_voter(node));
+        if let Some(why) = new.find_map(|node| disks.refusal(node)) {
+            return Some(why);
         }
         // A change may be the way out for a group that already lacks a reliable majority.
         present.tolerates(&Names::new())?;
         let (impaired, working): (Names, Names) = staying.into_iter().partition(|node| {
             let log = survey.replicas.get(node).and_then(|it| it.get(group));
-            without_space.contains(node)
-                || log.is_some_and(|it| it.cannot_vote() && !it.is_excluded)
+            disks.is_full(node) || log.is_some_and(|it| it.cannot_vote() && !it.is_excluded)
         });
         if !is_majority(&working) {
             return Some(format!(
-                "group {group} would have no majority, because the disk of {} is full, too small for its copies, hangs or is \
+                "group {group} would have no majority, because the disk of {} is full, hangs or is \
                  damaged: see `purlin status`, or choose other voters",
                 list(&impaired)
             ));
         }
-        let missed = self.missed_nodes(working.clone(), false).await;
+        let missed = self.missed_nodes(working.clone(), false, within).await;
         let can_lead = |node| match missed.get(node) {
             Some(missed) => is_majority(&(&working - missed)),
             // A node of an earlier release replies without a list.

@@ -2,7 +2,7 @@
 //!
 //! The goals, in order: each group has its number of replicas, in as many zones as possible; each
 //! store is spread evenly; each node has as many replicas in total. A move improves one goal and
-//! harms no earlier one, so moves come to an end.
+//! harms no earlier one, so moves come to an end. No node gets a replica that its disk cannot take.
 //!
 //! - `leaders`: which voter should lead
 //! - `steps`: the next step of one move
@@ -58,8 +58,33 @@ pub struct Group {
     pub is_busy: bool,
 }
 
+/// The disk space that a plan may use. What it omits sets no limit.
+#[derive(Debug, Default)]
+pub struct Capacity {
+    pub spare: BTreeMap<NodeName, u64>,
+    /// The bytes of one replica of each group, in the plan's order.
+    pub sizes: Vec<u64>,
+}
+
+impl Capacity {
+    fn fits(&self, node: &NodeName, bytes: u64) -> bool {
+        self.spare.get(node).is_none_or(|spare| *spare >= bytes)
+    }
+
+    fn size(&self, at: usize) -> u64 {
+        self.sizes.get(at).copied().unwrap_or(0)
+    }
+
+    fn take(&mut self, nodes: &Names, bytes: u64) {
+        for node in nodes {
+            self.spare.entry(node.clone()).and_modify(|it| *it = it.saturating_sub(bytes));
+        }
+    }
+}
+
 #[derive(Debug)]
 pub struct Plan<'a> {
+    capacity: Capacity,
     hosts: &'a Hosts,
     groups: Vec<Group>,
 }
@@ -93,19 +118,25 @@ impl<'a> Loads<'a> {
 impl<'a> Plan<'a> {
     #[must_use]
     pub fn new(hosts: &'a Hosts, groups: Vec<Group>) -> Self {
-        Self { hosts, groups }
+        Self { capacity: Capacity::default(), hosts, groups }
     }
 
-    /// Chooses the voters of `count` new shards. Returns `None` if too few nodes are available.
     #[must_use]
-    pub fn place(mut self, count: usize, replicas: usize) -> Option<Vec<Names>> {
+    pub fn limited_to(self, capacity: Capacity) -> Self {
+        Self { capacity, ..self }
+    }
+
+    /// Chooses the voters of `count` new shards of `bytes` each. Returns `None` if too few nodes are available.
+    #[must_use]
+    pub fn place(mut self, count: usize, replicas: usize, bytes: u64) -> Option<Vec<Names>> {
         let (store, first) = (usize::MAX, self.groups.len());
         for _ in 0..count {
             let (loads, mut voters) = (self.replica_loads(), Names::new());
-            let candidates = self.candidates(&loads, store);
+            let candidates = self.fitting(&self.candidates(&loads, store, bytes), bytes);
             for _ in 0..replicas {
                 voters.insert(self.best(&loads, &candidates, store, &voters)?.1.clone());
             }
+            self.capacity.take(&voters, bytes);
             let (leader, is_pinned, is_busy) = (None, false, false);
             self.groups.push(Group { store, replicas, voters, leader, is_pinned, is_busy });
         }
@@ -116,6 +147,7 @@ impl<'a> Plan<'a> {
     pub fn next_move(&mut self) -> Option<(usize, Names)> {
         let loads = self.replica_loads();
         let mut candidates = BTreeMap::new();
+        let largest = self.capacity.sizes.iter().copied().max().unwrap_or(0);
         let mut best: Option<((bool, [isize; 3]), usize, Names)> = None;
         for (at, group) in self.groups.iter().enumerate() {
             if group.is_busy || group.leader.is_none() {
@@ -123,11 +155,14 @@ impl<'a> Plan<'a> {
             }
             let candidates = candidates
                 .entry(group.store)
-                .or_insert_with(|| self.candidates(&loads, group.store));
-            let found = match self.repair(&loads, candidates, group) {
+                .or_insert_with(|| self.candidates(&loads, group.store, largest));
+            let bytes = self.capacity.size(at);
+            let found = match self.repair(&loads, &self.fitting(candidates, bytes), group) {
                 Some(voters) => Some(((true, [0; 3]), voters)),
                 None => {
-                    self.improve(&loads, candidates, group).map(|(gain, it)| ((false, gain), it))
+                    // A move that is not needed leaves the replica space to grow.
+                    let fitting = self.fitting(candidates, bytes.saturating_mul(2));
+                    self.improve(&loads, &fitting, group).map(|(gain, it)| ((false, gain), it))
                 }
             };
             if let Some((gain, voters)) =
@@ -137,6 +172,7 @@ impl<'a> Plan<'a> {
             }
         }
         let (_, at, voters) = best?;
+        self.capacity.take(&(&voters - &self.groups[at].voters), self.capacity.size(at));
         self.groups[at].voters.clone_from(&voters);
         self.groups[at].is_busy = true;
         Some((at, voters))
@@ -185,16 +221,23 @@ impl<'a> Plan<'a> {
         all.max().map(|(gain, _, voters)| (gain, voters))
     }
 
-    /// Lists the least loaded available nodes of each zone, which are all that `best` can choose.
-    fn candidates(&self, loads: &Loads<'_>, store: usize) -> Vec<&'a NodeName> {
+    fn fitting(&self, nodes: &[&'a NodeName], bytes: u64) -> Vec<&'a NodeName> {
+        nodes.iter().copied().filter(|node| self.capacity.fits(node, bytes)).collect()
+    }
+
+    /// Lists the least loaded available nodes of each zone, which are all that `best` can choose. A node without
+    /// space for the `largest` replica displaces no other.
+    fn candidates(&self, loads: &Loads<'_>, store: usize, largest: u64) -> Vec<&'a NodeName> {
         let mut all: Vec<_> = self.hosts.iter().collect();
         all.retain(|(_, host)| host.state == HostState::Available);
         all.sort_by_cached_key(|(node, _)| {
             (loads.of(store, node), purlin_ring::key_hash(node.as_str().as_bytes()))
         });
         let mut kept = BTreeMap::<_, usize>::new();
-        all.retain(|(_, host)| {
-            *kept.entry(&host.zone).and_modify(|count| *count += 1).or_default() <= REPLICAS_MAX
+        all.retain(|(node, host)| {
+            !self.capacity.fits(node, largest)
+                || *kept.entry(&host.zone).and_modify(|count| *count += 1).or_default()
+                    <= REPLICAS_MAX
         });
         all.into_iter().map(|(node, _)| node).collect()
     }

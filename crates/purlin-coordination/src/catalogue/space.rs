@@ -1,17 +1,55 @@
 //! Finds the nodes whose disks cannot take the copies of a group. All groups of a node stop if one fills its disk.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
+use purlin_consensus::Raft;
+use purlin_core::NodeName;
 use purlin_host::GroupMembers;
 use purlin_net::rpc::{Method, ServeError};
 
-use super::{Catalogue, MAIN, plan::Names, survey::SURVEY_WITHIN};
+use super::{
+    Catalogue, MAIN,
+    plan::{Capacity, Names},
+    survey::SURVEY_WITHIN,
+};
 
 pub(crate) const SPACE_METHOD: &str = "purlin-catalogue.space";
 const SPACE: Method<String, Space> = Method::new(SPACE_METHOD);
 
-/// A node's spare bytes, and the size of its copies of a group and of those that follow it. `None` if its disk is full or hangs.
-type Space = Option<(u64, BTreeMap<String, u64>)>;
+/// A node's [`Raft::unreserved_bytes`], and the size of its copies of a group and of those that follow it.
+type Space = (Option<u64>, BTreeMap<String, u64>);
+
+/// What the nodes have reported. A node without a reply counts as having space.
+#[derive(Debug)]
+pub struct Disks {
+    group: String,
+    spaces: BTreeMap<NodeName, Space>,
+    /// The largest copy of each group.
+    sizes: BTreeMap<String, u64>,
+}
+
+impl Disks {
+    /// Explains why `node` cannot become a member.
+    #[must_use]
+    pub fn refusal(&self, node: &NodeName) -> Option<String> {
+        let (spare, copies) = self.spaces.get(node)?;
+        let missing = self.sizes.iter().map(|(name, size)| size - copies.get(name).unwrap_or(&0));
+        Raft::space_refusal(node, &self.group, missing.fold(0, u64::saturating_add), *spare)
+    }
+
+    pub(super) fn is_full(&self, node: &NodeName) -> bool {
+        self.spaces.get(node).is_some_and(|(spare, _)| spare.is_none())
+    }
+
+    /// Returns the capacity for a plan of `groups`.
+    #[must_use]
+    pub fn capacity<'a>(&self, groups: impl IntoIterator<Item = &'a String>) -> Capacity {
+        Capacity {
+            spare: self.spaces.iter().map(|(node, it)| (node.clone(), it.0.unwrap_or(0))).collect(),
+            sizes: groups.into_iter().map(|it| self.sizes.get(it).copied().unwrap_or(0)).collect(),
+        }
+    }
+}
 
 impl Catalogue {
     pub(super) fn serve_space(&self) -> Result<(), ServeError> {
@@ -20,39 +58,46 @@ impl Catalogue {
 
     async fn space(&self, group: &str) -> Space {
         let (raft, mut copies) = (&self.0.raft, BTreeMap::new());
-        let spare = raft.spare_bytes()?;
-        for name in raft.names() {
-            let follows = group == MAIN && self.owner(&name) == Some(GroupMembers::Main);
+        let spare = raft.unreserved_bytes().await;
+        // The files of a disk that hangs cannot be measured.
+        for name in raft.names().into_iter().filter(|_| spare.is_some()) {
+            let follows = match group {
+                MAIN => self.owner(&name) == Some(GroupMembers::Main),
+                _ => group == Raft::PLACED_PREFIX && name.starts_with(group),
+            };
             if (name == group || follows)
                 && let Some(bytes) = raft.copy_bytes(&name).await
             {
                 copies.insert(name, bytes);
             }
         }
-        Some((spare, copies))
+        (spare, copies)
     }
 
-    /// Lists the reachable members that report too little space to vote in `group`.
+    /// Asks this node, and those of `nodes` that are reachable, about `group`. They must include one of its members.
+    /// [`Raft::PLACED_PREFIX`] stands for all shards.
     #[purlin_macros::compiled_once]
-    pub async fn nodes_without_space(&self, group: &str) -> Names {
-        let request = group.to_owned();
-        let (replies, own) = tokio::join!(
-            self.0.rpc.call_each(self.reachable_others(), SPACE, &request, SURVEY_WITHIN),
-            self.space(group)
-        );
+    pub async fn disks(&self, group: &str, nodes: Option<&Names>) -> Disks {
+        self.disks_within(group, nodes, SURVEY_WITHIN).await
+    }
+
+    pub(super) async fn disks_within(
+        &self,
+        group: &str,
+        nodes: Option<&Names>,
+        within: Duration,
+    ) -> Disks {
+        let (group, mut others) = (group.to_owned(), self.reachable_others());
+        others.retain(|node| nodes.is_none_or(|it| it.contains(node)));
+        let (replies, own) =
+            tokio::join!(self.0.rpc.call_each(others, SPACE, &group, within), self.space(&group));
         let replies = replies.into_iter().filter_map(|(node, reply)| Some((node, reply.ok()?)));
-        let spaces = Vec::from_iter(replies.chain([(self.0.me.clone(), own)]));
-        let mut sizes = BTreeMap::<&String, u64>::new();
-        for (name, bytes) in spaces.iter().flat_map(|(_, it)| it).flat_map(|(_, copies)| copies) {
-            let size = sizes.entry(name).or_default();
+        let spaces = BTreeMap::from_iter(replies.chain([(self.0.me.clone(), own)]));
+        let mut sizes = BTreeMap::<String, u64>::new();
+        for (name, bytes) in spaces.values().flat_map(|(_, copies)| copies) {
+            let size = sizes.entry(name.clone()).or_default();
             *size = (*size).max(*bytes);
         }
-        let lacks_space = |space: &Space| {
-            space.as_ref().is_none_or(|(spare, copies)| {
-                let missing = sizes.iter().filter(|(name, _)| !copies.contains_key(**name));
-                missing.map(|(_, bytes)| *bytes).fold(0, u64::saturating_add) > *spare
-            })
-        };
-        spaces.iter().filter(|(_, it)| lacks_space(it)).map(|(node, _)| node.clone()).collect()
+        Disks { group, spaces, sizes }
     }
 }

@@ -189,11 +189,20 @@ impl Catalogue {
         nodes: Option<BTreeSet<NodeName>>,
         groups: Vec<String>,
     ) -> Survey {
+        self.survey_within(nodes, groups, SURVEY_WITHIN).await
+    }
+
+    pub(super) async fn survey_within(
+        &self,
+        nodes: Option<BTreeSet<NodeName>>,
+        groups: Vec<String>,
+        within: Duration,
+    ) -> Survey {
         let (rpc, mut survey) = (&self.0.rpc, Survey::default());
         let mut nodes = nodes.unwrap_or_else(|| self.reachable_others().into_iter().collect());
         nodes.remove(&self.0.me);
         for (node, reply) in
-            rpc.call_each(nodes.into_iter().collect(), SURVEY, &groups, SURVEY_WITHIN).await
+            rpc.call_each(nodes.into_iter().collect(), SURVEY, &groups, within).await
         {
             match reply {
                 Ok(report) => survey.add(node, report),

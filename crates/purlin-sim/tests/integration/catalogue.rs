@@ -350,10 +350,17 @@ fn a_voter_that_the_majority_would_need_is_promoted_only_when_it_has_the_log() {
     let put = async |node: Node| node.kv().unwrap().put("k", "0".repeat(500_000)).await.is_ok();
     world.run_for(secs(5)).unwrap();
     (0..8).for_each(|_| assert!(world.on("a", put).unwrap()));
-    world.disk("b").limit(world.disk("b").bytes() + 2_000_000);
     let grow = async |node: Node| {
         node.raft().unwrap().replace_members("main", None, &names("a b"), &names(""), secs(5)).await
     };
+    // The disk fills only after it has accepted the copy.
+    let disk = world.disk("b").clone();
+    world.spawn("b", async move |node| {
+        while !node.raft().unwrap().has_log("main") {
+            tokio::time::sleep(ms(1)).await;
+        }
+        disk.limit(disk.bytes() + 2_000_000);
+    });
     assert_eq!(world.on("a", grow).unwrap().unwrap_err().outcome(), purlin::core::Outcome::Unknown);
     assert!(world.on("a", put).unwrap(), "writes continue");
 }
@@ -721,28 +728,19 @@ fn new_voters_are_refused_if_their_links_or_disks_leave_no_majority() {
 }
 
 #[test]
-fn main_gets_no_voter_whose_disk_is_too_small_for_the_events() {
-    let mut world = with_spares(&["d"]);
-    let append = async |node: Node| {
-        let event = purlin::events::NewEvent::new("Large", format!("\"{}\"", "0".repeat(500_000)));
-        node.event_store().scope("e").unwrap().append([event]).await.unwrap();
-    };
-    (0..8).for_each(|_| world.on("a", append).unwrap());
-    world.run_for(secs(60)).unwrap();
-    world.disk("d").limit(world.disk("d").bytes() + (19 << 20));
-    let set = async |node: Node| {
-        node.raft().unwrap().set_members("main", &names("a b d"), &names(""), secs(20)).await
-    };
-    assert!(world.on("a", set).unwrap().unwrap_err().to_string().contains("disk of d"));
-    world.disk("d").limit(world.disk("d").bytes() + (100 << 20));
-    world.on("a", set).unwrap().unwrap();
-}
-
-#[test]
 fn a_voter_may_not_leave_two_others_that_have_no_link() {
     let mut world = with_spares(&[]);
     let leave = async |node: Node| node.raft().unwrap().leave("main", secs(20)).await;
     let refusal = world.partition(["b"], ["c"]).on("a", leave).unwrap().unwrap_err();
     assert!(refusal.to_string().contains("links between b, c"), "{refusal}");
     world.heal().run_for(secs(10)).unwrap().on("a", leave).unwrap().unwrap();
+}
+
+#[test]
+fn a_silent_member_does_not_use_up_a_short_timeout_of_a_change() {
+    let mut world = with_spares(&["d", "e"]);
+    let set = async |node: Node| {
+        node.raft().unwrap().set_members("main", &names("a b d"), &names(""), secs(1)).await
+    };
+    world.pause("e", secs(5)).on("a", set).unwrap().unwrap();
 }

@@ -29,6 +29,7 @@ mod review_collection;
 mod review_faults;
 mod scenarios;
 mod shards;
+mod small_disks;
 mod stops;
 mod supervised;
 mod tables;

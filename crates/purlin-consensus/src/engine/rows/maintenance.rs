@@ -92,6 +92,7 @@ impl Engine {
     pub(in crate::engine) async fn checkpoint(&self, store: &RowStore) -> io::Result<bool> {
         let has_space = store.has_space_for(store.unsaved.lock().row_bytes);
         let lacked_space = store.lacks_space.swap(!has_space, Ordering::Relaxed);
+        store.size_next_checkpoint();
         if !has_space {
             if !lacked_space {
                 tracing::warn!(group = self.0.group, "a checkpoint waits for free disk space");

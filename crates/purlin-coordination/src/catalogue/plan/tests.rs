@@ -28,7 +28,7 @@ fn set_state(hosts: &mut Hosts, node: usize, state: HostState) {
 fn placed(hosts: &Hosts, counts: &[usize]) -> Vec<Group> {
     let mut groups = Vec::new();
     for (store, count) in counts.iter().copied().enumerate() {
-        for voters in Plan::new(hosts, groups.clone()).place(count, 3).unwrap() {
+        for voters in Plan::new(hosts, groups.clone()).place(count, 3, 0).unwrap() {
             let (leader, is_pinned, is_busy) = (voters.first().cloned(), false, false);
             groups.push(Group { store, replicas: 3, voters, leader, is_pinned, is_busy });
         }
@@ -56,6 +56,19 @@ fn settle(hosts: &Hosts, groups: &mut [Group], leader_zones: &[String]) -> usize
 
 fn spread(hosts: &Hosts, load: impl Fn(&NodeName) -> usize) -> usize {
     hosts.keys().map(&load).max().unwrap() - hosts.keys().map(&load).min().unwrap()
+}
+
+#[test]
+fn the_moves_of_one_plan_together_stay_within_the_space_of_each_node() {
+    let (groups, mut hosts) = (placed(&hosts("   "), &[4]), hosts(&" ".repeat(20)));
+    set_state(&mut hosts, 2, HostState::Gone);
+    for large in 3..20 {
+        let spare = (3..20).map(|n| (name(n), if n == large { 25 } else { 9 })).collect();
+        let mut plan =
+            Plan::new(&hosts, groups.clone()).limited_to(Capacity { spare, sizes: vec![10; 4] });
+        let moves = std::iter::from_fn(|| plan.next_move()).map(|(_, voters)| voters);
+        assert_eq!(Vec::from_iter(moves), vec![names(&[0, 1, large]); 2]);
+    }
 }
 
 #[test]
@@ -92,7 +105,7 @@ fn a_lost_voter_stays_if_no_node_can_replace_it() {
     let mut groups = placed(&hosts, &[2]);
     set_state(&mut hosts, 2, HostState::Gone);
     assert_eq!(settle(&hosts, &mut groups, &[]), 0);
-    assert_eq!(Plan::new(&hosts, groups).place(1, 3), None);
+    assert_eq!(Plan::new(&hosts, groups).place(1, 3, 0), None);
 }
 
 #[test]
