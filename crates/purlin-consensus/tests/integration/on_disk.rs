@@ -242,17 +242,21 @@ async fn a_new_member_receives_the_rows_that_the_log_no_longer_has() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transfer_that_makes_its_member_overdue_is_installed() {
-    let world = World::of(2, 1).await;
-    world.at(0).append("a", 1_000_000).await;
+    let mut world = World::of(2, 1).await;
+    world.add_learner(1).await;
+    world.until_identical().await;
+    world.cut_power(1).await;
+    for n in 0..30 {
+        world.at(0).append(&format!("key {n}"), 34_000).await;
+    }
     world.at(0).purge().await;
     world.disks[1].limit(world.disks[1].bytes() + 1_000_000);
-    let delay = async {
-        let is_overdue = || world.at(1).group.status().is_some_and(|it| it.overdue.is_some());
-        until("the member is overdue", is_overdue).await;
-        world.disks[1].limit(u64::MAX);
-    };
-    tokio::join!(world.add_learner(1), delay);
+    world.start(1).await;
+    let is_overdue = || world.at(1).group.status().is_some_and(|it| it.overdue.is_some());
+    until("the member is overdue", is_overdue).await;
+    world.disks[1].limit(u64::MAX);
     world.until_identical().await;
+    until("the rows count as sent", || world.at(0).status().snapshot_bytes_sent >= 1_000_000).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
