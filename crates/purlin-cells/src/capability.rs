@@ -24,7 +24,7 @@ use crate::{
     gateway::{GROUP, Gateway},
     known_gateways::KnownGateways,
     methods::Methods,
-    wire::{self, FAILED_LINKS, INVOKE, MANAGE, MISSED, PING, Request, USE},
+    wire::{self, FAILED_LINKS, INVOKE, MANAGE, MISSED, PING, Request, TAKEOVER, USE},
 };
 
 /// The service id of the CRDTs that can be exported.
@@ -82,9 +82,10 @@ impl Capability for CellsCapability {
     const METHODS: &[(&str, Grant)] = &[
         (USE.name(), Grant::Coordination),
         (MANAGE.name(), Grant::Operations),
-        // These two handlers check their caller.
+        // These three handlers check their caller.
         (INVOKE.name(), Grant::Member),
         (MISSED.name(), Grant::Member),
+        (TAKEOVER.name(), Grant::Member),
         (PING.name(), Grant::Member),
         (FAILED_LINKS.name(), Grant::Member),
     ];
@@ -128,7 +129,7 @@ impl Capability for CellsCapability {
         let (rpc, mut gateway) = (host.rpc()?.clone(), None);
         let gateways = KnownGateways::new(host, &config);
         serve_invocations(&rpc, gateways.clone(), &methods)?;
-        serve_gaps(&rpc, gateways.clone(), host.downgrade())?;
+        crate::feed::serve_notices(&rpc, gateways.clone(), host.downgrade())?;
         if let Some(identity) = self.identity.filter(|_| config.is_gateway(host.id().name.as_str()))
         {
             let service = host.get::<CoordinationCapability>()?;
@@ -181,20 +182,6 @@ fn serve_invocations(
             })?;
             Ok(wire::seal(&methods.ok_or_else(stopped)?.invoke(&call).await))
         }
-    })
-}
-
-fn serve_gaps(
-    rpc: &MembersRpc,
-    gateways: KnownGateways,
-    host: purlin_host::WeakHost,
-) -> Result<(), ServeError> {
-    rpc.serve(MISSED, move |context, (pattern, missed)| {
-        // A new gateway reports its first gap before the catalogue records it. A false gap loses nothing.
-        if gateways.may_vote(&context.from.name) || gateways.list().contains(&context.from.name) {
-            crate::feed::report_gap(&host, &pattern, missed);
-        }
-        std::future::ready(Ok(()))
     })
 }
 

@@ -10,7 +10,7 @@ mod events;
 mod tenants;
 mod topics;
 
-pub(crate) use self::topics::report_gap;
+pub(crate) use self::topics::serve_notices;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

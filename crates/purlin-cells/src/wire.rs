@@ -28,6 +28,8 @@ pub(crate) const REMOTE: CborMethod = Method::new("purlin-cells.remote");
 pub(crate) const INVOKE: CborMethod = Method::new("purlin-cells.invoke");
 /// A pattern of topics and the number of its messages that were not imported, from a gateway to a node of its cell.
 pub(crate) const MISSED: Method<(String, u64), ()> = Method::new("purlin-cells.missed");
+/// The Unix time in milliseconds since which the caller imports topics, from a gateway to a node of its cell.
+pub(crate) const TAKEOVER: Method<u64, ()> = Method::new("purlin-cells.takeover");
 /// Shows that a node runs a gateway.
 pub(crate) const PING: Method<(), ()> = Method::new("purlin-cells.ping");
 /// Returns `Gateway::failed_links` of a gateway of the same cell. Releases before 0.1.3 reject it.

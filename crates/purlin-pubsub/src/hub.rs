@@ -40,6 +40,7 @@ pub(crate) mod receive;
 pub(crate) mod relay;
 mod relayed_interest;
 mod subscribe;
+pub(crate) mod takeover;
 mod unsent;
 mod wide;
 
@@ -132,6 +133,7 @@ pub(crate) struct Hub {
     /// The transport's credit per peer. Per-topic windows are fractions of it.
     credit_bytes: u64,
     pub(crate) relay: Relay,
+    takeover: takeover::LastTakeover,
 }
 
 impl Hub {
@@ -164,6 +166,7 @@ impl Hub {
             totals: Totals::default(),
             closed: AtomicBool::new(false),
             credit_bytes: 8 << 20,
+            takeover: OnceLock::new(),
         }
     }
 

@@ -57,6 +57,17 @@ pub struct PubSub {
 
 #[doc(hidden)]
 impl PubSub {
+    /// Reports that `successor` imports the messages with `header` since `at`. Earlier ones from other nodes
+    /// become a gap when they arrive.
+    pub fn report_takeover(
+        &self,
+        header: &'static str,
+        successor: NodeId,
+        at: purlin_core::WallTime,
+    ) {
+        self.hub.record_takeover(crate::hub::takeover::Takeover { header, successor, at });
+    }
+
     /// Reports that `missed` messages of `pattern` were lost on their way to this cluster. Each of this
     /// node's subscriptions that may have wanted them gets a gap, unless its metadata is `except`.
     pub fn report_gap(&self, pattern: &Pattern, missed: u64, except: &str) {

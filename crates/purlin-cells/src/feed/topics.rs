@@ -8,12 +8,16 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::OptionFuture;
 use minicbor::{
     Decode, Encode,
     bytes::{ByteArray, ByteVec},
 };
 use parking_lot::Mutex;
-use purlin_core::{Fnv1a, watch};
+use purlin_cluster::MembersRpc;
+use purlin_core::{Fnv1a, NodeName, WallTime, watch};
+use purlin_host::WeakHost;
+use purlin_net::rpc::{Method, ServeError};
 use purlin_pubsub::{
     Delivery, Overflow, Pattern, PubSub, PubSubCapability, Publication, SubscribeOptions,
 };
@@ -23,7 +27,7 @@ use tokio::{
 };
 
 use super::{Limits, Link, service};
-use crate::{CellError, gateway::Gateway, wire};
+use crate::{CellError, gateway::Gateway, known_gateways::KnownGateways, wire};
 
 /// The header that names the cell in which a message was published.
 const ORIGIN: &str = "purlin-cell";
@@ -152,17 +156,15 @@ impl Outbox {
             return;
         }
         self.pubsub.report_gap(&self.pattern, missed, EXPORTER);
-        let view = gateway.local.cluster().view();
-        let others = view.members.iter().filter(|it| it.is_reachable() && it.id != view.me);
-        let (others, gap) = (
-            others.map(|it| it.name().clone()).collect(),
-            (self.pattern.as_str().to_owned(), missed),
-        );
-        let replies = gateway.local.call_each(others, wire::MISSED, &gap, PUBLISH_WITHIN).await;
-        // A node that drains, is overloaded or was paused drops the call, and still handles a cast.
-        for (node, _) in replies.into_iter().filter(|(_, reply)| reply.is_err()) {
-            drop(gateway.local.cast(&node, wire::MISSED, &gap, PUBLISH_WITHIN.into()));
-        }
+        notify(gateway, wire::MISSED, (self.pattern.as_str().to_owned(), missed)).await;
+    }
+
+    /// Makes all reachable nodes drop the delayed messages of former active gateways.
+    #[purlin_macros::compiled_once]
+    async fn report_takeover(&self, gateway: &Gateway) {
+        let (me, now) = (gateway.local.cluster().view().me.clone(), gateway.local.clock().wall());
+        self.pubsub.report_takeover(ORIGIN, me, now);
+        notify(gateway, wire::TAKEOVER, now.as_millis()).await;
     }
 
     pub(super) fn has_loop(&self) -> bool {
@@ -214,13 +216,45 @@ impl Outbox {
     }
 }
 
-/// Handles [`wire::MISSED`].
-pub(crate) fn report_gap(host: &purlin_host::WeakHost, pattern: &str, missed: u64) {
-    if let Some((host, pattern)) = host.upgrade().zip(Pattern::parse(pattern).ok())
-        && let Ok(pubsub) = host.get::<PubSubCapability>()
-    {
-        pubsub.report_gap(&pattern, missed, EXPORTER);
+/// Sends `notice` to the other reachable nodes of this cell.
+async fn notify<T: serde::Serialize>(gateway: &Gateway, method: Method<T, ()>, notice: T) {
+    let view = gateway.local.cluster().view();
+    let others = view.members.iter().filter(|it| it.is_reachable() && it.id != view.me);
+    let others = others.map(|it| it.name().clone()).collect();
+    let replies = gateway.local.call_each(others, method, &notice, PUBLISH_WITHIN).await;
+    // A node that drains, is overloaded or was paused drops the call, and still handles a cast.
+    for (node, _) in replies.into_iter().filter(|(_, reply)| reply.is_err()) {
+        drop(gateway.local.cast(&node, method, &notice, PUBLISH_WITHIN.into()));
     }
+}
+
+/// Handles [`wire::MISSED`] and [`wire::TAKEOVER`].
+pub(crate) fn serve_notices(
+    rpc: &MembersRpc,
+    gateways: KnownGateways,
+    host: WeakHost,
+) -> Result<(), ServeError> {
+    let pubsub_for = move |from: &NodeName| -> Option<PubSub> {
+        // A new gateway sends its first notices before the catalogue records it.
+        let is_allowed = gateways.may_vote(from) || gateways.list().contains(from);
+        let host = host.upgrade().filter(|_| is_allowed)?;
+        host.get::<PubSubCapability>().ok().cloned()
+    };
+    let for_gaps = pubsub_for.clone();
+    rpc.serve(wire::MISSED, move |context, (pattern, missed)| {
+        if let Some((pubsub, pattern)) =
+            for_gaps(&context.from.name).zip(Pattern::parse(&pattern).ok())
+        {
+            pubsub.report_gap(&pattern, missed, EXPORTER);
+        }
+        std::future::ready(Ok(()))
+    })?;
+    rpc.serve(wire::TAKEOVER, move |context, at| {
+        if let Some(pubsub) = pubsub_for(&context.from.name) {
+            pubsub.report_takeover(ORIGIN, context.from.clone(), WallTime::from_millis(at));
+        }
+        std::future::ready(Ok(()))
+    })
 }
 
 #[derive(Debug, Default)]
@@ -264,7 +298,8 @@ impl Sink {
     ) -> Result<(), CellError> {
         let (cursor, mut page): (Cursor, Vec<Carried>) = wire::decode(body)?;
         let mut confirmed_at = Some(Instant::now());
-        if self.cursor.is_none() && self.has_unknown_gap {
+        let is_takeover = self.cursor.is_none() && self.has_unknown_gap;
+        if is_takeover {
             // The former active gateway publishes until its confirmation has expired.
             tokio::time::sleep(2 * CONFIRMED_FOR).await;
         }
@@ -277,7 +312,8 @@ impl Sink {
         // The header reaches only the subscribers of one topic, and only with a later message.
         let missed =
             page.iter().map(|it| it.missed).fold(u64::from(is_replaced), u64::saturating_add);
-        outbox.report_gap(gateway, missed).await;
+        let takeover = OptionFuture::from(is_takeover.then(|| outbox.report_takeover(gateway)));
+        tokio::join!(takeover, outbox.report_gap(gateway, missed));
         let mut refused = 0;
         let count = |missed| {
             let labels = [("export", export.clone()), ("cell", cell.clone())];

@@ -202,7 +202,13 @@ impl Hub {
         // Create the hold lazily, because usually no subscriber is above its limit.
         let hold = OnceCell::new();
         let hold = || hold.get_or_init(|| arrival.hold(&slot.topic)).clone();
-        route.for_each_inbox(slot, |inbox| inbox.push_arrived(batch, &hold, &mut counts));
+        let overtaken = batch.iter().rposition(|it| self.is_overtaken(it)).map_or(0, |at| at + 1);
+        if overtaken > 0 {
+            self.skip_where(slot, overtaken as u64, |_| true);
+        }
+        if let rest @ [_, ..] = &batch[overtaken..] {
+            route.for_each_inbox(slot, |inbox| inbox.push_arrived(rest, &hold, &mut counts));
+        }
         slot.counts.received.fetch_add(batch.len() as u64, Ordering::Relaxed);
         self.count_deliveries(slot, counts);
     }

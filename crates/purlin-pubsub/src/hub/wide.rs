@@ -326,6 +326,9 @@ impl Hub {
     fn deliver_relayed(&self, item: &RelayedItem, inbound: &InboundMessage, bytes: u64) {
         let InboundMessage { slot, message, pushes_back } = inbound;
         self.observe(message);
+        if self.is_overtaken(message) {
+            return self.skip_where(slot, 1, |inbox| item.concerns(inbox));
+        }
         // Relays give no credit that a subscriber could hold. So without a window, a push-back
         // subscriber whose queue is full misses the message.
         let windows = pushes_back.then(|| self.receive_windows(message.publisher())).flatten();

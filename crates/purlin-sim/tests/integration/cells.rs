@@ -167,6 +167,28 @@ fn a_subscriber_gets_a_gap_when_its_own_cell_changes_its_active_gateway() {
 }
 
 #[test]
+fn a_delayed_message_of_a_former_gateway_never_follows_those_of_its_successor() {
+    let mut world = federation(&["a1", "a2", "a3", "a4"]);
+    let activate = |world: &mut World, host| {
+        let transfer = async |node: Node| {
+            node.raft().unwrap().transfer("purlin.cells", &node.id().name, secs(5)).await
+        };
+        world.on(host, transfer).unwrap().unwrap();
+    };
+    export(&mut world, &["a1", "b1"], &Export::topics("x"));
+    activate(&mut world, "a1");
+    let received = collect(&mut world, "a4", "x");
+    wait(&mut world, secs(5));
+    publish(world.delay_between("a1", "a4", secs(3), ms(0)), "b1", "x", "first".into());
+    wait(&mut world, ms(200));
+    activate(&mut world, "a2");
+    wait(&mut world, secs(1));
+    publish(&world, "b1", "x", "second".into());
+    wait(&mut world, secs(10));
+    assert_eq!(*received.lock(), ["second after unknown"]);
+}
+
+#[test]
 fn the_global_vote_of_a_gateway_counts_although_its_own_cell_cannot_reach_it() {
     let mut world = federation(&["a1", "a2", "a3", "a4"]);
     let is_needed = async |node: Node| {
