@@ -137,4 +137,8 @@ impl DiskFile for Hooked<Box<dyn DiskFile>> {
     fn len(&self) -> io::Result<u64> {
         self.0.len()
     }
+
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        self.0.allocated_bytes()
+    }
 }

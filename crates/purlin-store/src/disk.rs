@@ -7,7 +7,7 @@ use std::{
     fmt,
     fs::{File, OpenOptions, TryLockError},
     io::{self, ErrorKind, Read as _, Seek as _, Write as _},
-    os::unix::fs::FileExt,
+    os::unix::fs::{FileExt, MetadataExt as _},
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -210,6 +210,11 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
+    /// Returns the disk space that the file takes. Parts that were never written may take none.
+    #[doc(hidden)]
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        self.len()
+    }
 }
 
 /// The operating system's files.
@@ -331,11 +336,22 @@ impl DiskFile for RealFile {
     fn len(&self) -> io::Result<u64> {
         Ok(self.0.metadata()?.len())
     }
+
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        self.0.metadata().map(|it| it.len().min(it.blocks() * 512))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_unwritten_end_of_a_file_counts_as_no_disk_space() {
+        let file = RealFile(tempfile::tempfile().unwrap());
+        file.set_len(64 << 20).unwrap();
+        assert!(file.allocated_bytes().unwrap() < 1 << 20);
+    }
 
     #[test]
     fn a_dropped_lock_is_free_although_its_descriptor_is_shared() {

@@ -184,11 +184,13 @@ impl Snapshots {
         self.disk.space(self.path.parent()?).map(|(free, _)| free)
     }
 
-    /// Returns the size of the snapshot and the file of rows. A file that cannot be opened counts as empty.
+    /// Returns the disk space of the snapshot and the file of rows. A file that cannot be opened counts as empty.
     pub(super) async fn stored_bytes(&self) -> u64 {
         let (disk, paths) =
             (Arc::clone(&self.disk), [self.path.clone(), self.path.with_extension(ROWS)]);
-        let sum = move || paths.iter().filter_map(|it| disk.open(it, false).ok()?.len().ok()).sum();
+        let sum = move || {
+            paths.iter().filter_map(|it| disk.open(it, false).ok()?.allocated_bytes().ok()).sum()
+        };
         self.offload(sum).await.unwrap_or(0)
     }
 

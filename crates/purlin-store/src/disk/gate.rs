@@ -177,6 +177,10 @@ impl DiskFile for GatedFile {
     fn len(&self) -> io::Result<u64> {
         self.file.len()
     }
+
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        self.file.allocated_bytes()
+    }
 }
 
 #[cfg(test)]
