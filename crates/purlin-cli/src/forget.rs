@@ -168,7 +168,7 @@ fn print_voters(groups: &VotersByGroup, output: &mut Output) -> CommandResult {
         let is_managed = purlin::built_in_reserved().any(|it| it.group(group).is_some());
         if voters.len() < 3 && !is_managed {
             output.note(&format!(
-                "group {group} cannot survive the loss of a voter: add nodes; if the autopilot does not manage it, \
+                "group {group} cannot survive the loss of a voter: add nodes with enough disk space; if the autopilot does not manage it, \
                  then run `purlin raft members {group} --spread 3`"
             ));
         }

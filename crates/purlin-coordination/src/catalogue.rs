@@ -130,6 +130,8 @@ struct Inner {
     votes: watch::Sender<Votes>,
     /// When a group last counted on a log that this node did not have.
     lacked_log_at: Mutex<Option<tokio::time::Instant>>,
+    /// Why the autopilot has last found no disk for a new voter, and when.
+    space_refusal: Mutex<Option<(String, tokio::time::Instant)>>,
     /// Whether this node has refused to found `main` again.
     has_refused_main: AtomicBool,
     /// The value for [`ESTABLISHED_KEY`], or 0.
@@ -193,6 +195,7 @@ impl Catalogue {
             refreshing: tokio::sync::Mutex::default(),
             votes: watch::Sender::new(Votes::default()),
             lacked_log_at: Mutex::default(),
+            space_refusal: Mutex::default(),
             established_at: AtomicU64::new(0),
             has_refused_main: AtomicBool::new(false),
             is_recovering: AtomicBool::new(false),
@@ -352,6 +355,7 @@ impl Catalogue {
     pub(crate) fn alarms(&self) -> Vec<Alarm> {
         let mut alarms = self.0.votes.borrow().alarms(&self.0.me);
         alarms.extend(self.founding_alarm());
+        alarms.extend(self.space_alarm());
         alarms.extend(self.0.raft.other_owner(MAIN).map(|owner| {
             let text = format!(
                 "this node has the Raft log of {owner}, and does not vote until a majority admits it: \

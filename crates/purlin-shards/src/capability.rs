@@ -135,6 +135,7 @@ impl Capability for ShardsCapability {
             known: Mutex::default(),
             alarms: Mutex::default(),
             obstacles: Mutex::default(),
+            copying: tokio::sync::Mutex::default(),
         });
         inner.serve_surveys()?;
         let (weak, sized) = (Arc::downgrade(&inner), Arc::downgrade(&inner));

@@ -27,6 +27,7 @@ use crate::{
     layout::{Generation, Layout},
     lifecycle::AT_ONCE,
     shards::Inner,
+    space::SpaceCheck,
 };
 
 /// The shards that are read at a time. Each has one batch in memory.
@@ -186,9 +187,16 @@ impl Inner {
         let reader = |shard| Reader { is_retired: true, ..Reader::new(shard) };
         let mut readers =
             Vec::from_iter(self.coordinators(layout, current)?.into_iter().map(reader));
+        let (turn, directory) = (self.copying.lock().await, self.directory());
+        let bytes = self.survey(&directory.table).await.bytes_of(&directory.table, &layout.id);
+        let mut space = SpaceCheck::new(next, layout.id.group(next.number, 0), bytes);
         while !readers.iter().all(Reader::has_all_keys) {
-            copy_round(&mut readers, &targets, step, None).await?;
+            for readers in readers.chunks_mut(2 * SOURCES_AT_ONCE) {
+                space.check(self).await?;
+                space.add_copied(copy_round(readers, &targets, step, None).await?);
+            }
         }
+        drop(turn);
         write(&targets, mark(0, 0), true).await?;
         // The lost successors of a retired shard may have issued higher tokens and revisions.
         let floor = if readers.iter().any(|it| it.is_retired) { self.clock_floor() } else { 0 };
@@ -393,20 +401,24 @@ fn overtaken() -> ShardError {
     ShardError::Unavailable("another change of the store came first".to_owned())
 }
 
-/// Copies one batch of each shard.
+/// Copies one batch of each shard. Returns the size of the keys and values.
 async fn copy_round(
     readers: &mut [Reader],
     targets: &[Coordinator],
     step: Option<u64>,
     leases_for: Option<u32>,
-) -> Result<(), ShardError> {
+) -> Result<u64, ShardError> {
     let copies = readers.iter_mut().map(|reader| async move {
         let mut batch = reader.next(leases_for).await?;
         metrics::counter!("purlin_shards_copied_keys_total")
             .increment(batch.state.entries.len() as u64);
         batch.state.step = step;
-        write(targets, batch, false).await
+        let entries = batch.state.entries.iter();
+        let bytes: usize =
+            entries.map(|(key, it)| key.len() + it.as_ref().map_or(0, |it| it.value.len())).sum();
+        write(targets, batch, false).await.map(|()| bytes as u64)
     });
     let at_once = if leases_for.is_some() { AT_ONCE } else { SOURCES_AT_ONCE };
-    stream::iter(Vec::from_iter(copies)).buffer_unordered(at_once).try_collect().await
+    let copies = stream::iter(Vec::from_iter(copies)).buffer_unordered(at_once);
+    Ok(copies.try_collect::<Vec<u64>>().await?.into_iter().sum())
 }

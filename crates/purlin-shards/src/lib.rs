@@ -29,6 +29,7 @@ mod layout;
 mod lifecycle;
 mod replicas;
 mod shards;
+mod space;
 mod status;
 mod store;
 mod survey;

@@ -55,6 +55,8 @@ pub(crate) struct Inner {
     pub(crate) alarms: Mutex<Vec<Alarm>>,
     /// Since when and why a store does not reach its next state, on the leader of `main`.
     pub(crate) obstacles: Mutex<BTreeMap<StoreId, (Instant, String)>>,
+    /// Held while the keys of a store are copied, so that no two re-shards count on the same disk space.
+    pub(crate) copying: tokio::sync::Mutex<()>,
 }
 
 /// The settings that can change while the node runs.

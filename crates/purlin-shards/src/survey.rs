@@ -226,8 +226,7 @@ impl Inner {
         count: usize,
         replicas: usize,
     ) -> Option<Vec<Names>> {
-        let own = table.shards().into_iter().filter(|it| Some(&it.layout.id) == copied);
-        let bytes: u64 = own.filter_map(|it| Some(survey.shards.get(&it.group)?.size?.1)).sum();
+        let bytes = copied.map_or(0, |id| crate::space::needed_for(survey.bytes_of(table, id)));
         let mut plan = Plan::new(&survey.hosts, survey.groups(table));
         if bytes > 0 {
             plan = plan.limited_to(self.disks(survey).await.capacity([]));
@@ -290,6 +289,12 @@ impl Known {
 }
 
 impl Survey {
+    /// Returns the size of the keys and values of a store.
+    pub(crate) fn bytes_of(&self, table: &Table, id: &StoreId) -> u64 {
+        let own = table.shards().into_iter().filter(|it| it.layout.id == *id);
+        own.filter_map(|it| Some(self.shards.get(&it.group)?.size?.1)).sum()
+    }
+
     /// Lists the shards that count for the plan. The current ones come first, in the order of
     /// [`Table::shards`].
     pub(crate) fn groups(&self, table: &Table) -> Vec<Group> {

@@ -323,17 +323,32 @@ impl Catalogue {
         if next_voters(&hosts, &now, size, is_pinned).is_none() {
             return Ok(());
         }
-        self.confirm(&group, &now.voters, &mut hosts).await?;
+        let refusal = self.confirm(&group, &now.voters, &mut hosts).await?;
         if group == MAIN {
             Box::pin(self.prefer_complete(&now.voters, &mut hosts)).await;
         }
-        let Some(after) = next_voters(&hosts, &now, size, is_pinned) else { return Ok(()) };
+        let Some(after) = next_voters(&hosts, &now, size, is_pinned) else {
+            let is_gone = |it: &NodeName| hosts[it].state == HostState::Gone;
+            if let Some(why) = refusal
+                && (now.voters.len() < size || now.voters.iter().any(is_gone))
+            {
+                *self.0.space_refusal.lock() = Some((why, Instant::now()));
+            }
+            return Ok(());
+        };
+        self.0.space_refusal.lock().take();
         tracing::info!(group, before = ?now.voters, ?after, "the autopilot changes the voters of a group");
         self.want(copy, &group, Some(Wanted { size, step: [now.voters, after] })).await
     }
 
-    /// Asks the nodes themselves before a move begins, because a view can be wrong.
-    async fn confirm(&self, group: &str, voters: &Names, hosts: &mut Hosts) -> Result<(), String> {
+    /// Asks the nodes themselves before a move begins, because a view can be wrong. Returns the
+    /// refusal of one candidate that lacks disk space.
+    async fn confirm(
+        &self,
+        group: &str,
+        voters: &Names,
+        hosts: &mut Hosts,
+    ) -> Result<Option<String>, String> {
         let (eligible, marks) = tokio::join!(self.0.raft.eligible_for(group), self.marks());
         let marks = marks.map_err(|error| error.to_string())?;
         let asked = voters | &eligible;
@@ -359,7 +374,7 @@ impl Catalogue {
                 host.state = HostState::Resting;
             }
         }
-        Ok(())
+        Ok(eligible.difference(voters).find_map(|it| disks.refusal(it)))
     }
 
     /// Leaves only the candidates that can also vote in the groups that follow `main`, if there are any.

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use purlin_consensus::Raft;
 use purlin_core::NodeName;
-use purlin_host::GroupMembers;
+use purlin_host::{Alarm, GroupMembers};
 use purlin_net::rpc::{Method, ServeError};
 
 use super::{
@@ -15,6 +15,8 @@ use super::{
 
 pub(crate) const SPACE_METHOD: &str = "purlin-catalogue.space";
 const SPACE: Method<String, Space> = Method::new(SPACE_METHOD);
+/// Longer than a round of the autopilot.
+const REFUSAL_SHOWN_FOR: Duration = Duration::from_secs(10);
 
 /// A node's [`Raft::unreserved_bytes`], and the size of its copies of a group and of those that follow it.
 type Space = (Option<u64>, BTreeMap<String, u64>);
@@ -37,7 +39,9 @@ impl Disks {
         Raft::space_refusal(node, &self.group, missing.fold(0, u64::saturating_add), *spare)
     }
 
-    pub(super) fn is_full(&self, node: &NodeName) -> bool {
+    /// Whether the disk of `node` is full or hangs.
+    #[must_use]
+    pub fn is_full(&self, node: &NodeName) -> bool {
         self.spaces.get(node).is_some_and(|(spare, _)| spare.is_none())
     }
 
@@ -54,6 +58,12 @@ impl Disks {
 impl Catalogue {
     pub(super) fn serve_space(&self) -> Result<(), ServeError> {
         self.serve(SPACE, |it, group| async move { Ok(it.space(&group).await) })
+    }
+
+    pub(super) fn space_alarm(&self) -> Option<Alarm> {
+        let (why, at) = self.0.space_refusal.lock().clone()?;
+        let text = format!("a group waits for a new voter, because {why}");
+        (at.elapsed() < REFUSAL_SHOWN_FOR).then(|| Alarm::warning("member_change", text))
     }
 
     async fn space(&self, group: &str) -> Space {

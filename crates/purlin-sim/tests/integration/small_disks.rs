@@ -41,14 +41,18 @@ fn start_autopilot(world: &mut World) {
 /// Returns three nodes with a store of one shard, which has 4 MB.
 fn with_store() -> World {
     let mut world = with_spares(&[]);
-    let fill = async |node: Node| {
-        let store = node.shards().create("s", 1).await.unwrap();
+    create_store(&mut world, "s");
+    world
+}
+
+fn create_store(world: &mut World, name: &'static str) {
+    let fill = async move |node: Node| {
+        let store = node.shards().create(name, 1).await.unwrap();
         for key in 0..8 {
             store.put(&key.to_string(), half_megabyte()).await.unwrap();
         }
     };
     world.on("a", fill).unwrap();
-    world
 }
 
 #[test]
@@ -98,8 +102,11 @@ fn the_autopilot_replaces_a_voter_only_with_a_node_that_has_space() {
     start_autopilot(&mut world);
     leave_spare(&world, "d", 3);
     assert_eq!(later_voters(world.crash("c"), "main"), names("a b c"));
+    let alarms = |world: &mut World| ["a", "b"].map(|it| crate::cells::alarms(world, it)).concat();
+    assert!(alarms(&mut world).contains("the disk of d has"));
     world.start_with("e", |node| node.raft_voters(NAMES)).unwrap();
     assert_eq!(later_voters(&mut world, "main"), names("a b e"));
+    assert!(!alarms(&mut world).contains("the disk of d has"));
 }
 
 #[test]
@@ -148,4 +155,38 @@ fn a_follower_without_space_for_a_checkpoint_raises_an_alarm() {
     leave_spare(&world, "c", 14);
     append_events(&mut world, 8);
     assert!(crate::cells::alarms(&mut world, "c").contains("disk space for a checkpoint"));
+}
+
+/// Returns the number of shards of each store, and whether its re-shard was given up for lack of space.
+fn reshard_results(world: &mut World) -> Vec<(usize, bool)> {
+    let list = async |node: Node| node.shards().list().await.unwrap();
+    let stores = world.run_for(secs(60)).unwrap().on("a", list).unwrap().into_iter();
+    stores.map(|it| (it.shards.len(), it.failure.is_some_and(|it| it.contains("disk")))).collect()
+}
+
+#[test]
+fn of_two_concurrent_reshards_only_the_one_that_fits_copies() {
+    let mut world = with_store();
+    create_store(&mut world, "t");
+    NAMES.into_iter().for_each(|host| leave_spare(&world, host, 9));
+    let both = async |node: Node| {
+        tokio::try_join!(node.shards().reshard("s", 2), node.shards().reshard("t", 2))
+    };
+    world.on("a", both).unwrap().unwrap();
+    let results = BTreeSet::from_iter(reshard_results(&mut world));
+    assert_eq!(results, [(1, true), (2, false)].into());
+}
+
+#[test]
+fn a_reshard_is_given_up_if_other_data_takes_its_space_during_the_copy() {
+    let mut world = with_store();
+    let before = world.disk("b").bytes();
+    leave_spare(&world, "b", 10);
+    world.on("a", async |node: Node| node.shards().reshard("s", 2).await).unwrap().unwrap();
+    let has_begun = move |world: &World| {
+        (world.disk("b").bytes() > before + 400_000).then_some(()).ok_or_else(String::new)
+    };
+    world.until(("the copy begins", has_begun), secs(30)).unwrap();
+    leave_spare(&world, "b", 3);
+    assert_eq!(reshard_results(&mut world), [(1, true)]);
 }
