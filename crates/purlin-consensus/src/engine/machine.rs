@@ -471,7 +471,10 @@ impl RaftStateMachine<Types> for Machine {
         let received = Snapshot { meta: meta.clone(), snapshot: snapshot.clone() };
         match &self.applied.rows {
             Some(store) => store.install(&self.applied, received).await?,
-            None => self.applied.write().restore(&received, None)?,
+            None => {
+                let applied = Arc::clone(&self.applied);
+                self.snapshots.offload(move || applied.write().restore(&received, None)).await??;
+            }
         }
         self.applied.digests.clear();
         self.applied.installed.fetch_add(1, Ordering::Relaxed);
