@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -24,6 +24,7 @@ use crate::{
     hosted::{OUTBOX_COUNT_MAX, Request, Response, tick_delay},
     machine::{Effect, EffectKey, LogTime, NodeStatus, Process, ProcessExit},
     message_sink::MessageSink,
+    node::Registrar,
     preference,
 };
 
@@ -80,6 +81,7 @@ pub(crate) struct TaskDependencies {
     /// Held while a group transfers leadership to a preferred zone, so that groups move one at a
     /// time.
     pub(crate) transfer_lock: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) registrar: Arc<OnceLock<Box<dyn Registrar>>>,
 }
 
 /// Receives process exits. The channel is bounded by the number of processes a machine may monitor.
@@ -376,13 +378,24 @@ impl Task {
                 Some((name, member.meta.zone.as_deref()))
             });
             let own = view.get(self.engine.me()).and_then(|member| member.meta.zone.as_deref());
-            if let Some(successor) =
-                preference::preferred_leader(self.group_state.id, zones, own, eligible)
+            let (mut eligible, id) = (Vec::from_iter(eligible), self.group_state.id);
+            while let Some(successor) =
+                preference::preferred_leader(id, zones, own, eligible.iter().copied())
             {
+                if let Some(registrar) = self.dependencies.registrar.get()
+                    && let Some(why) = registrar
+                        .leader_refusal(&self.group_state.name, &status.voters, successor)
+                        .await
+                {
+                    tracing::debug!(why, "skipping a voter in a preferred zone");
+                    eligible.retain(|(name, _)| *name != successor);
+                    continue;
+                }
                 tracing::info!(group = self.group_state.name, %successor, "transferring leadership to a preferred zone");
                 // The loop retries a failed transfer.
                 drop(self.engine.transfer(successor).await);
                 tokio::time::sleep(preference::TRANSFER_SPACING).await;
+                break;
             }
             drop(one_at_a_time);
         }

@@ -128,7 +128,7 @@ struct Inner {
     watch: Arc<Mutex<LeaderLiveness>>,
     /// One group is opened at a time.
     opening: tokio::sync::Mutex<()>,
-    registrar: OnceLock<Box<dyn Registrar>>,
+    registrar: Arc<OnceLock<Box<dyn Registrar>>>,
     recoveries: Recoveries,
     pauses: Arc<Mutex<Pauses>>,
     /// The groups that have no engine here, because their snapshot is damaged and cannot be replaced yet.
@@ -258,7 +258,7 @@ impl Raft {
             log: Mutex::new(Some(log)),
             groups: RwLock::default(),
             opening: tokio::sync::Mutex::default(),
-            registrar: OnceLock::new(),
+            registrar: Arc::default(),
             unusable: Mutex::default(),
             reservations: tokio::sync::Mutex::default(),
             damaged_logs: Mutex::default(),
@@ -413,6 +413,7 @@ impl Raft {
                 supported: running.kind.supported,
                 leader_zones: Arc::clone(&self.0.leader_zones),
                 transfer_lock: Arc::clone(&self.0.transfer_lock),
+                registrar: Arc::clone(&self.0.registrar),
             };
             let Timing { election_min, election_max, .. } = self.0.config.timing;
             let backoff =

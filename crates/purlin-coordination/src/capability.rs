@@ -86,6 +86,7 @@ impl Capability for CoordinationCapability {
         ("raft.manage", Grant::Coordination),
         (catalogue::SURVEY_METHOD, Grant::Coordination),
         (catalogue::LINKS_METHOD, Grant::Coordination),
+        (catalogue::FITNESS_METHOD, Grant::Coordination),
         (catalogue::SPACE_METHOD, Grant::Coordination),
         (catalogue::WRITE_BACK_METHOD, Grant::Coordination),
         (catalogue::TOLERANCE_METHOD, Grant::Coordination),

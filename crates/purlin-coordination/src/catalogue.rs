@@ -10,6 +10,7 @@
 //! - `links`: tests the links that a stop relies on; `new_voters`: checks an operator's choice; `space`: whether copies fit
 //! - `marks`: nodes that are about to stop or are being removed; `settings`: what the autopilot wants
 //! - [`plan`]: where replicas belong; `autopilot`: moves them; `moves`: lets a command wait for that
+//! - `leaders`: moves leaderships away from failed links
 //! - `global`: the global group of a federation
 //! - `digests`: compares the states of a group's members; `halts`: replaces a copy that has halted alone
 
@@ -21,6 +22,7 @@ mod global;
 mod growth;
 mod halts;
 mod keeper;
+mod leaders;
 mod links;
 mod majority;
 mod marks;
@@ -80,6 +82,7 @@ pub(crate) use self::{
     digests::DIGEST_METHOD,
     global::{NEED_METHOD, TOLERANCE_METHOD},
     halts::CONTINUES_METHOD,
+    leaders::FITNESS_METHOD,
     links::LINKS_METHOD,
     settings::AUTOPILOT_KEY,
     space::SPACE_METHOD,
@@ -115,6 +118,8 @@ struct Inner {
     first_voters: usize,
     /// The value of `raft.founded`.
     is_founded: bool,
+    /// The value of `raft.autopilot`.
+    wants_autopilot: bool,
     /// Whether this node has started without a log of `main`.
     is_new: bool,
     has_new_disk: bool,
@@ -177,7 +182,7 @@ impl Catalogue {
         let copy = data.read(copy::FILE)?.map(|text| LocalCopy::parse(&text)).unwrap_or_default();
         raft.last_recovery().fetch_max(copy.time(ANNOUNCED_KEY), Ordering::Relaxed);
         let is_new = raft.stored_replicas(&[MAIN.to_owned()]).is_empty();
-        let starts_autopilot = is_new && host.settings().switch("raft.autopilot");
+        let wants_autopilot = host.settings().switch("raft.autopilot");
         let catalogue = Self(Arc::new(Inner {
             me: host.id().name.clone(),
             raft: raft.clone(),
@@ -186,6 +191,7 @@ impl Catalogue {
             reserved: host.reserved().copied().collect(),
             first_voters: host.settings().list("raft.voters").len(),
             is_founded: host.settings().switch("raft.founded"),
+            wants_autopilot,
             is_new,
             has_new_disk: is_new && !copy.exists,
             kv: OnceLock::new(),
@@ -207,7 +213,7 @@ impl Catalogue {
             raises: Mutex::default(),
             digests: Digests::serve(raft, host.rpc()?, scrub_every)?,
             global: OnceLock::new(),
-            starts_autopilot: AtomicBool::new(starts_autopilot),
+            starts_autopilot: AtomicBool::new(is_new && wants_autopilot),
             founded_with_autopilot: AtomicBool::new(data.read(settings::FOUNDER_FILE)?.is_some()),
         }));
         raft.set_registrar(Box::new(founding::Hooks(Arc::downgrade(&catalogue.0))));
@@ -215,6 +221,7 @@ impl Catalogue {
         catalogue.serve_global()?;
         catalogue.serve_halts()?;
         catalogue.serve_links()?;
+        catalogue.serve_fitness()?;
         catalogue.serve_space()?;
         catalogue.serve_write_back()?;
         Ok(catalogue)
@@ -250,6 +257,7 @@ impl Catalogue {
                     () = Box::pin(catalogue.pilot()) => {}
                     () = Box::pin(catalogue.pilot_global()) => {}
                     () = Box::pin(catalogue.follow_main()) => {}
+                    () = Box::pin(catalogue.yield_leaderships()) => {}
                     () = Box::pin(catalogue.replace_halted_copies()) => {}
                     () = catalogue.0.digests.compare() => {}
                 }

@@ -178,7 +178,15 @@ impl Inner {
             group.voters.retain(|voter| current.is_some_and(|all| all.contains(voter)));
             group.is_busy |= !group.voters.is_disjoint(&survey.rebuilding);
         }
-        for (at, to) in Plan::new(&survey.hosts, groups).next_transfers(&self.leader_zones) {
+        let transfers = Plan::new(&survey.hosts, groups).next_transfers(&self.leader_zones);
+        for (at, to) in &transfers {
+            let Listed { group, shard, .. } = &shards[*at];
+            // The transfers relieve a node only together.
+            if self.catalogue.leader_refusal(group, &shard.voters, to).await.is_some() {
+                return steps;
+            }
+        }
+        for (at, to) in transfers {
             memory.transferred_at.insert(shards[at].group.clone(), Instant::now());
             steps.push((at, Step::Transfer(to)));
         }

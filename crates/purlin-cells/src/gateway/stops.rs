@@ -197,6 +197,10 @@ impl GlobalGroup for Gateway {
         })
     }
 
+    fn failed_links(&self) -> Option<usize> {
+        Gateway::failed_links(self)
+    }
+
     fn cell_voters(&self) -> BTreeSet<NodeName> {
         let voters =
             if self.active().is_some() && self.has_joined() { self.voters() } else { Vec::new() };

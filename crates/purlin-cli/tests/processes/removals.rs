@@ -211,15 +211,33 @@ fn a_voter_leaves_main_only_without_a_conflicting_hold_and_waits_for_the_other_g
     assert!(members.contains("n3") && !members.contains("n2    yes"), "{members}");
 }
 
-#[test]
-fn a_leader_is_not_removed_while_the_other_two_voters_have_no_link() {
+/// Returns three nodes, of which n1 leads `main`, and the experiment that cuts the link between the others.
+fn with_unlinked_followers() -> (Cluster, impl Sized) {
     let cluster = Cluster::start_with(Sandbox::new(), 3, &["--allow-chaos"]);
     wait_for(&cluster, 1, "raft transfer main n1", 0, "");
     let plan = "steady_state = { probes = 'members', tolerate = '9m' }\n\
         [[fault]]\nkind = 'partition'\ntarget = 'n2'\npeers = 'n3'\nfor = '9m'";
     fs::write(cluster.sandbox.path("cut.toml"), plan).unwrap();
-    let _experiment = cluster.sandbox.spawn("--node n1 chaos run cut.toml --force");
+    let experiment = cluster.sandbox.spawn("--node n1 chaos run cut.toml --force");
     wait_for(&cluster, 2, "chaos show", 0, "(lease");
+    (cluster, experiment)
+}
+
+#[test]
+fn a_voter_with_a_failed_link_is_refused_as_the_leader() {
+    let (cluster, _experiment) = with_unlinked_followers();
+    wait_for(
+        &cluster,
+        1,
+        "raft transfer main n2",
+        1,
+        "does not reach n3: repair that, or choose n1",
+    );
+}
+
+#[test]
+fn a_leader_is_not_removed_while_the_other_two_voters_have_no_link() {
+    let (cluster, _experiment) = with_unlinked_followers();
     wait_for(&cluster, 2, "drain n1 --remove", 1, "repair the links between n2, n3");
     wait_for(&cluster, 2, "kv put a two", 0, "");
     wait_for(&cluster, 3, "kv put a three", 0, "");

@@ -380,7 +380,7 @@ impl Raft {
 
     /// Transfers leadership of group `name` to the voter `to` and waits until it is the leader. Any
     /// node with a handle to the group can call this. It finds the leader and forwards the request
-    /// once.
+    /// once. `to` passes the leadership on if another voter has a better disk or better links.
     ///
     /// # Errors
     /// [`ManageError::Refused`] if `to` does not reply to the leader. If the outcome is unknown,

@@ -56,6 +56,16 @@ pub trait Registrar: Send + Sync + 'static {
         Box::pin(std::future::ready(None))
     }
 
+    /// Explains why `node` should not lead `group`, if another of `voters` has a better disk or better links.
+    fn leader_refusal<'a>(
+        &'a self,
+        _group: &'a str,
+        _voters: &'a BTreeSet<NodeName>,
+        _node: &'a NodeName,
+    ) -> BoxFuture<'a, Option<String>> {
+        Box::pin(std::future::ready(None))
+    }
+
     /// Whether a write to this node's disk has been waiting for seconds.
     fn disk_hangs(&self) -> bool {
         false

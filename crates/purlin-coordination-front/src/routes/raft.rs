@@ -63,6 +63,12 @@ async fn transfer(
     ManageRequest { context, raft, request }: ManageRequest<RaftTransferRequest>,
 ) -> Result<Json<RaftGroupsReport>, Problem> {
     let to = node_name("to", &request.to)?;
+    if let Some(catalogue) = context.host().service::<CoordinationCapability>().catalogue()
+        && let Some(voters) = catalogue.voters_of(&request.group).await
+        && let Some(why) = catalogue.leader_refusal(&request.group, &voters, &to).await
+    {
+        return Err(manage_problem(ManageError::Refused(why)));
+    }
     raft.transfer(&request.group, &to, TRANSFER_WITHIN).await.map_err(manage_problem)?;
     Ok(Json(groups::here(context.host())))
 }

@@ -213,7 +213,18 @@ impl Catalogue {
             raft.replace_members(&group, before.filter(|_| votes), &voters, &learners, MOVE_WITHIN)
                 .await
         };
-        match Box::pin(moved).await {
+        // A new voter that has died would delay the next move for the whole timeout.
+        let outdated = async {
+            while raft.status_of(MAIN).is_some_and(|it| it.is_joint || it.voters == voters) {
+                sleep(PAUSE).await;
+            }
+        };
+        let result = tokio::select! {
+            biased;
+            result = Box::pin(moved) => result,
+            () = outdated => return group.clone(),
+        };
+        match result {
             Ok(()) => tracing::info!(group, ?voters, "a group now has the voters of main"),
             // Expected while a member is down or runs an older release.
             Err(error) => {

@@ -88,6 +88,17 @@ impl Registrar for Hooks {
         )
     }
 
+    fn leader_refusal<'a>(
+        &'a self,
+        group: &'a str,
+        voters: &'a Names,
+        node: &'a NodeName,
+    ) -> BoxFuture<'a, Option<String>> {
+        Box::pin(
+            async move { Catalogue(self.0.upgrade()?).leader_refusal(group, voters, node).await },
+        )
+    }
+
     fn disk_hangs(&self) -> bool {
         let data = self.0.upgrade().and_then(|inner| inner.data.upgrade());
         data.is_some_and(|data| data.hang_alarm().is_some())

@@ -37,6 +37,9 @@ pub trait GlobalGroup: Send + Sync {
     /// Whether the group counts on a log that this node has lost.
     fn lacks_vote(&self) -> BoxFuture<'_, bool>;
 
+    /// Counts the running gateways of other cells that this one cannot reach. `None` if it does not reach the group.
+    fn failed_links(&self) -> Option<usize>;
+
     /// Lists the nodes of this cell that vote in the group. Empty unless this gateway is the active one.
     fn cell_voters(&self) -> Names;
 
@@ -112,7 +115,7 @@ impl Catalogue {
         replies.into_iter().filter_map(|(_, it)| it.ok()).max().unwrap_or_else(unknown)
     }
 
-    fn is_of_gateways(&self, group: &str) -> bool {
+    pub(super) fn is_of_gateways(&self, group: &str) -> bool {
         self.owner(group) == Some(GroupMembers::Operator)
     }
 

@@ -32,7 +32,7 @@ impl Catalogue {
                 nodes.insert(node.clone());
             }
         }
-        for (node, missed) in self.missed_nodes(nodes, true, SURVEY_WITHIN).await {
+        for (node, missed) in self.missed_nodes(&nodes, nodes.clone(), true, SURVEY_WITHIN).await {
             for replica in survey.replicas.entry(node).or_default().values_mut() {
                 for (voter, _, is_linked) in replica.voters.iter_mut().flatten() {
                     *is_linked &= !missed.contains(voter);
@@ -41,14 +41,15 @@ impl Catalogue {
         }
     }
 
-    /// Lets `nodes` and this node call `nodes`, and returns what each has missed. One of an earlier release is absent.
+    /// Lets `callers` and this node call `nodes`, and returns what each has missed. One of an earlier release is absent.
     pub(super) async fn missed_nodes(
         &self,
+        callers: &Names,
         nodes: Names,
         only_voters: bool,
         within: Duration,
     ) -> BTreeMap<NodeName, Names> {
-        let others = nodes.iter().filter(|it| **it != self.0.me).cloned().collect();
+        let others = callers.iter().filter(|it| **it != self.0.me).cloned().collect();
         let request = (nodes, only_voters, within);
         let (replies, own) = tokio::join!(
             self.0.rpc.call_each(others, LINKS, &request, 2 * within),

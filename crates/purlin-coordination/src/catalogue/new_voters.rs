@@ -61,7 +61,7 @@ impl Catalogue {
                 list(&impaired)
             ));
         }
-        let missed = self.missed_nodes(working.clone(), false, within).await;
+        let missed = self.missed_nodes(&working, working.clone(), false, within).await;
         let can_lead = |node| match missed.get(node) {
             Some(missed) => is_majority(&(&working - missed)),
             // A node of an earlier release replies without a list.

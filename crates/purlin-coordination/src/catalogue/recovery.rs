@@ -206,11 +206,18 @@ impl Catalogue {
         let (growing, others): (Vec<_>, Vec<_>) =
             steps.iter().partition(|it| it.group != MAIN && self.has_own_members(&it.group));
         let mut failures = self.recover_on_each(recoveries(&others)).await;
-        if others.iter().any(|it| it.group == MAIN && it.remedy.new_voter().is_some())
+        if let Some(main) =
+            others.iter().find(|it| it.group == MAIN && it.remedy.new_voter().is_some())
             && !failures.contains_key(MAIN)
         {
             // A member that fails here is asked again before its group is founded.
             self.write_back(None).await;
+            if matches!(main.remedy, Remedy::Empty(_))
+                && self.0.wants_autopilot
+                && let Err(error) = self.set_first_autopilot().await
+            {
+                tracing::warn!(%error, "the autopilot is off: run `purlin autopilot on`");
+            }
         }
         let wanted = growing.iter().filter_map(|it| {
             let size = self.former_size(&it.group, it.voters.len());

@@ -67,6 +67,11 @@ impl Autopilot {
     /// The default of `dead_after`. It is longer than a reboot, so that a restart moves no data.
     pub const DEAD_AFTER: Duration = Duration::from_secs(300);
 
+    /// Returns the settings that `raft.autopilot` stands for.
+    fn first() -> Self {
+        Self { dead_after: Self::DEAD_AFTER, groups: BTreeSet::new() }
+    }
+
     pub(super) fn decode(text: &str) -> Option<Self> {
         let mut words = text.split(' ');
         words.next().filter(|format| *format == FORMAT)?;
@@ -93,8 +98,7 @@ impl Catalogue {
     #[must_use]
     pub fn autopilot(&self) -> Option<Autopilot> {
         let Some(value) = self.copy().value(AUTOPILOT_KEY).map(Autopilot::decode) else {
-            let default = Autopilot { dead_after: Autopilot::DEAD_AFTER, groups: BTreeSet::new() };
-            return self.0.founded_with_autopilot.load(Ordering::Relaxed).then_some(default);
+            return self.0.founded_with_autopilot.load(Ordering::Relaxed).then(Autopilot::first);
         };
         value
     }
@@ -145,16 +149,20 @@ impl Catalogue {
             }
             inner.starts_autopilot.store(false, Ordering::Relaxed);
         }
-        let Some(on) = self.autopilot().filter(|_| self.copy().value(AUTOPILOT_KEY).is_none())
-        else {
+        if self.autopilot().is_none() || self.copy().value(AUTOPILOT_KEY).is_some() {
             return Ok(());
-        };
+        }
         let has_others = inner.rpc.cluster().view().members.len() > inner.first_voters;
         if has_others || main.is_some_and(|it| it.members_index > Some(0)) {
-            let (key, value) = (AUTOPILOT_KEY.to_owned(), Some(on.encode()));
-            self.write_and_refresh(vec![Write { key, value, if_modified: Some(0) }]).await?;
+            self.set_first_autopilot().await?;
         }
         Ok(())
+    }
+
+    /// Switches the autopilot on, unless `main` has its key.
+    pub(super) async fn set_first_autopilot(&self) -> Result<(), KvError> {
+        let (key, value) = (AUTOPILOT_KEY.to_owned(), Some(Autopilot::first().encode()));
+        self.write_and_refresh(vec![Write { key, value, if_modified: Some(0) }]).await
     }
 
     /// Whether `group` neither follows `main` nor is a shard.

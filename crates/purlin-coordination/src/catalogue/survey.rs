@@ -182,6 +182,21 @@ impl Catalogue {
         survey
     }
 
+    /// Returns the voters of `group` from this node's log, or else from those of the reachable members.
+    #[purlin_macros::compiled_once]
+    pub async fn voters_of(&self, group: &str) -> Option<BTreeSet<NodeName>> {
+        let own = self.0.raft.status_of(group).map(|it| it.voters);
+        if let Some(voters) = own.filter(|it| it.contains(&self.0.me)) {
+            return Some(voters);
+        }
+        let survey = self.survey_of(None, vec![group.to_owned()]).await;
+        survey
+            .majorities(&BTreeSet::new())
+            .iter()
+            .find(|it| it.group == group)
+            .map(|it| it.voters())
+    }
+
     /// Asks `nodes`, or else every reachable member, for their logs of `groups`. This node is included.
     #[purlin_macros::compiled_once]
     pub async fn survey_of(

@@ -228,6 +228,20 @@ fn the_key_for_the_autopilot_applies_only_to_a_new_cluster() {
     assert!(!has_autopilot(&mut world));
 }
 
+#[test]
+fn the_key_for_the_autopilot_applies_when_a_recovery_starts_main_empty() {
+    thread_local! {
+        static FOUNDED: std::cell::Cell<&'static str> = const { std::cell::Cell::new("false") };
+    }
+    let mut world =
+        cluster(|node| node.set("raft.autopilot", "true").set("raft.founded", FOUNDED.get()));
+    FOUNDED.set("true");
+    NAMES.into_iter().for_each(|name| _ = world.crash(name).lose_disk(name));
+    NAMES.into_iter().for_each(|name| _ = world.restart(name).unwrap());
+    world.run_for(secs(10)).unwrap().on("a", recover).unwrap();
+    assert!(has_autopilot(&mut world));
+}
+
 pub(crate) fn names(text: &str) -> BTreeSet<NodeName> {
     text.split_whitespace().map(|name| name.parse().unwrap()).collect()
 }
@@ -252,6 +266,25 @@ fn set_main(world: &mut World, voters: &'static str, learners: &'static str) {
 pub(crate) fn later_voters(world: &mut World, prefix: &str) -> BTreeSet<NodeName> {
     let groups = world.run_for(secs(30)).unwrap().at("a", |node| node.raft().unwrap().statuses());
     groups.unwrap().into_iter().find(|it| it.name.starts_with(prefix)).unwrap().voters
+}
+
+#[test]
+fn a_scope_follows_main_at_once_although_its_last_new_voter_died_during_the_copy() {
+    let mut world = with_spares(&["d", "e"]);
+    let append = async |node: Node| {
+        let event = purlin::events::NewEvent::new("Placed", "1");
+        node.event_store().scope("e").unwrap().append([event]).await.unwrap();
+    };
+    world.on("a", append).unwrap();
+    set_main(&mut world, "a b d", "");
+    NAMES.into_iter().for_each(|host| _ = world.delay_between(host, "d", ms(100), ms(0)));
+    let has_learner = |world: &World| {
+        let scope = world.at("a", |node| node.raft().unwrap().status_of("purlin.events.e"));
+        scope.flatten().filter(|it| it.learners == names("d")).map(drop).ok_or_else(String::new)
+    };
+    world.until(("the copy begins", has_learner), secs(30)).unwrap().power_off("d");
+    set_main(&mut world, "a b e", "");
+    assert_eq!(later_voters(&mut world, "purlin.events.e"), names("a b e"));
 }
 
 #[test]

@@ -101,6 +101,22 @@ fn another_gateway_takes_over_if_the_active_one_reaches_no_other_cell() {
 }
 
 #[test]
+fn a_gateway_in_a_preferred_zone_stays_passive_while_it_reaches_no_other_cell() {
+    thread_local! {
+        static ZONE: std::cell::Cell<&'static str> = const { std::cell::Cell::new("near") };
+    }
+    let mut world = World::builder(1).latency(ms(5), ms(10)).build();
+    let cells: [(&str, &[&str]); 3] = [("a", &["a1", "a2", "a3"]), ("b", &["b1"]), ("c", &["c1"])];
+    // Only a1, which starts first, is in the preferred zone.
+    let setup = |node| configure(node).set("raft.leader_zones", "near").zone(ZONE.replace("far"));
+    world.start_cells(&cells, setup).unwrap().run_for(secs(15)).unwrap();
+    block(&mut world, "a1", &["b1", "c1"]);
+    let term = |node: &Node| node.raft().unwrap().status_of("purlin.cells").unwrap().term;
+    let before = world.at("a2", term);
+    assert_eq!(world.run_for(secs(40)).unwrap().at("a2", term), before);
+}
+
+#[test]
 fn another_gateway_takes_over_if_the_active_one_misses_a_cell_without_a_global_vote() {
     let mut world = federation(&["a1", "a2", "a3"]);
     world.start_cell("d", &["d1"], VOTERS, configure).unwrap().run_for(secs(15)).unwrap();

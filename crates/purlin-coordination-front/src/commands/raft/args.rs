@@ -44,6 +44,8 @@ or drained, or whose disk is full, is not chosen.")]
         dry_run: bool,
     },
     /// Transfer the leadership of a group to another voter
+    ///
+    /// Refused if that voter has a full disk or a failed link that another voter does not have.
     #[command(after_help = "Examples:\n  purlin raft transfer main n2")]
     Transfer {
         /// Group name
