@@ -3,7 +3,8 @@
 //! A segment can be removed when neither it nor any older segment holds live data. One slow group
 //! could prevent all removals. So when more than half of the log is obsolete, the live data in the
 //! oldest segment is carried forward: copied to the end of the log in small, ordinary appends. This
-//! never blocks writers, but it shares the disk with them.
+//! never blocks writers, but it shares the disk with them. On a disk that is short of space, less
+//! obsolete data begins one pass over the whole log.
 //!
 //! [`Maintenance::step`] makes the decisions and never waits for the log. A thread calls it after
 //! each wake-up or pause. On a disk in virtual time, a task does so instead.
@@ -49,6 +50,12 @@ const FULL_PAUSE: Duration = Duration::from_secs(1);
 /// The log may exceed twice the size of its live data by this many segments.
 const SPARE_SEGMENTS: u64 = 4;
 
+/// A pass over the whole log must be able to free this many segments.
+const PASS_SEGMENTS_MIN: u64 = 2;
+
+/// How often the free space is checked while a pass could free some. Other files take space too.
+const SPACE_CHECK: Duration = Duration::from_secs(2);
+
 /// The progress of background maintenance.
 #[derive(Debug, Default)]
 struct Maintenance {
@@ -60,6 +67,17 @@ struct Maintenance {
     refused: Arc<AtomicUsize>,
     /// The segments before this one are removed once the witness records are flushed.
     pending_removal: Option<Lsn>,
+    /// The segment that was the last when the present pass began.
+    pass_until: Option<Lsn>,
+    /// The bytes without live data that the last pass has left, such as the unused ends of segments.
+    left_by_pass: u64,
+}
+
+/// Whether live data is carried forward.
+enum Need {
+    Now,
+    IfSpaceRunsShort,
+    No,
 }
 
 impl Maintenance {
@@ -88,10 +106,13 @@ impl Maintenance {
         if self.remove_obsolete(inner) {
             return Next::Idle;
         }
-        match self.carry(inner) {
-            0 if full => Next::Pause(FULL_PAUSE),
-            0 => Next::Idle,
-            carried => {
+        let need = self.need(inner);
+        let carried = if matches!(need, Need::Now) { self.carry(inner) } else { 0 };
+        match (carried, need) {
+            (0, _) if full => Next::Pause(FULL_PAUSE),
+            (0, Need::IfSpaceRunsShort) => Next::IdleFor(SPACE_CHECK),
+            (0, _) => Next::Idle,
+            _ => {
                 inner.disk.reached(Step::EntriesCarried);
                 Next::Pause(pause_for(carried, &inner.config))
             }
@@ -188,19 +209,40 @@ impl Maintenance {
         }
     }
 
-    /// Carries part of the oldest segment forward if the log is too large relative to its live
-    /// data. Returns the number of bytes submitted.
+    /// Compares the size of the log with its live data, and with the free space.
+    fn need(&mut self, inner: &Inner) -> Need {
+        let (segments, segment_bytes) = (inner.log.segments(), inner.config.segment_bytes);
+        let live: u64 = inner.groups().iter().map(|group| group.lock().durable.live_bytes()).sum();
+        let unused = (segments.len() as u64 * segment_bytes).saturating_sub(live);
+        if unused > live + SPARE_SEGMENTS * segment_bytes
+            || segments.first().copied() < self.pass_until
+        {
+            return Need::Now;
+        }
+        if self.pass_until.take().is_some() || unused < self.left_by_pass {
+            self.left_by_pass = unused;
+        }
+        let gain = unused - self.left_by_pass;
+        if gain < PASS_SEGMENTS_MIN * segment_bytes {
+            return Need::No;
+        }
+        match inner.disk.space(&inner.dir) {
+            // Without space for one segment, the pass could use up the spare one and free nothing.
+            Some((free, _)) if (segment_bytes..2 * gain).contains(&free) => {
+                self.pass_until = segments.last().copied();
+                Need::Now
+            }
+            Some(_) => Need::IfSpaceRunsShort,
+            None => Need::No,
+        }
+    }
+
+    /// Carries part of the oldest segment forward. Returns the number of bytes submitted.
     fn carry(&self, inner: &Inner) -> u64 {
         let segments = inner.log.segments();
         let [oldest, next, ..] = segments[..] else { return 0 };
-        let groups = inner.groups();
-        let live: u64 = groups.iter().map(|group| group.lock().durable.live_bytes()).sum();
-        let length = segments.len() as u64 * inner.config.segment_bytes;
-        if length <= 2 * live + SPARE_SEGMENTS * inner.config.segment_bytes {
-            return 0;
-        }
         let mut carried = 0;
-        for group in groups {
+        for group in inner.groups() {
             if carried >= STEP_BYTES {
                 break;
             }

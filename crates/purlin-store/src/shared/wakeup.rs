@@ -53,6 +53,10 @@ impl Wakeup {
                 }
                 state.is_notified = false;
             }
+            Next::IdleFor(most) => {
+                self.thread.wait_while_for(&mut state, |it| !it.stopped && !it.is_notified, most);
+                state.is_notified = false;
+            }
         }
     }
 
@@ -67,15 +71,21 @@ impl Wakeup {
                 // Both a timeout and a stop end the wait, so ignore the result.
                 drop(tokio::time::timeout(pause, stopped).await);
             }
-            Next::Idle => loop {
-                {
-                    let mut state = self.state.lock();
-                    if state.stopped || std::mem::take(&mut state.is_notified) {
-                        return;
-                    }
+            Next::Idle => self.notified().await,
+            Next::IdleFor(most) => drop(tokio::time::timeout(most, self.notified()).await),
+        }
+    }
+
+    /// Waits for a wake-up or the stop.
+    async fn notified(&self) {
+        loop {
+            {
+                let mut state = self.state.lock();
+                if state.stopped || std::mem::take(&mut state.is_notified) {
+                    return;
                 }
-                self.task.notified().await;
-            },
+            }
+            self.task.notified().await;
         }
     }
 }
@@ -85,6 +95,8 @@ impl Wakeup {
 pub(super) enum Next {
     /// At the next wake-up.
     Idle,
+    /// At the next wake-up, or after this delay.
+    IdleFor(Duration),
     /// After this delay, regardless of wake-ups.
     Pause(Duration),
 }

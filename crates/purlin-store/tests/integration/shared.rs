@@ -457,6 +457,45 @@ async fn a_slow_group_does_not_keep_the_log_of_a_fast_one() {
     assert_eq!(entries, expected);
 }
 
+/// Returns a log in which a quarter of the entries belong to a removed group, and the number of its segments.
+async fn with_removed_group(disk: &FaultyDisk) -> (SharedLog, usize) {
+    let log = open(disk).unwrap();
+    for _ in 0..40 {
+        append(&log.group(GroupId(1)), &[150; 3]).await.unwrap();
+        append(&log.group(GroupId(2)), &[150]).await.unwrap();
+    }
+    await_callback(|done| log.remove(GroupId(2), done)).await.unwrap();
+    maintenance().await;
+    (log, segments(disk).len())
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_entries_of_a_removed_group_are_freed_when_the_disk_runs_short() {
+    let disk = FaultyDisk::new(1);
+    disk.limit(1 << 20);
+    let (log, before) = with_removed_group(&disk).await;
+    disk.limit(disk.bytes() + 3_000);
+    maintenance().await;
+    assert!(segments(&disk).len() + 5 <= before, "{} of {before}", segments(&disk).len());
+    assert_eq!(log.group(GroupId(1)).read(0..120, usize::MAX).unwrap().len(), 120);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_log_on_a_short_disk_stops_carrying_entries_that_free_nothing() {
+    let disk = FaultyDisk::new(1);
+    let log = open(&disk).unwrap();
+    // Each entry leaves a third of its segment unused, wherever it is written.
+    for _ in 0..40 {
+        append(&log.group(GroupId(1)), &[400]).await.unwrap();
+    }
+    disk.limit(disk.bytes() + 3_000);
+    append(&log.group(GroupId(1)), &[400]).await.unwrap();
+    maintenance().await;
+    let before = segments(&disk);
+    maintenance().await;
+    assert_eq!(segments(&disk), before);
+}
+
 #[tokio::test(start_paused = true)]
 async fn carrying_entries_forward_never_keeps_a_writer_waiting() {
     let disk = FaultyDisk::new(1);
