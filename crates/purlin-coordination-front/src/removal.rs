@@ -348,15 +348,12 @@ async fn remove_from_group(
     };
     if !choices.is_empty()
         && group.leader.as_deref() == Some(name.as_str())
-        && let Some(next_leader) = staying.intersection(&available).next()
+        && !staying.is_disjoint(&available)
     {
         // A refusal after the transfer would leave the group with a leader that lacks links.
         check_any_has_majority(node, &group.name, &choices).await?;
-        match raft.transfer(&group.name, next_leader, RETRY_FOR).await {
-            // Another removal has taken that vote. The change below reports it.
-            Err(ManageError::Refused(why)) if why.ends_with(Raft::NO_VOTER) => {}
-            result => result?,
-        }
+        transfer_to_one_of(node, raft, (&group.name, &before.voters), &staying & &available)
+            .await?;
     }
     let mut refusal = ManageError::Refused(format!(
         "group {} {NO_MAJORITY} without {name}: add a node with enough disk space, or forget its down voters first, or repair their full or damaged disks, or wait until a hold has ended",
@@ -386,6 +383,25 @@ async fn remove_from_group(
         }
     }
     Err(refusal)
+}
+
+/// Transfers the leadership of `group` to the first of `successors` that would keep it. If there is none, the leader
+/// must remove itself.
+async fn transfer_to_one_of(
+    node: &ClusterHost,
+    raft: &Raft,
+    (group, voters): (&str, &BTreeSet<NodeName>),
+    mut successors: BTreeSet<NodeName>,
+) -> Result<(), ManageError> {
+    if let Some(catalogue) = node.service::<CoordinationCapability>().catalogue() {
+        successors = &successors - &catalogue.unfit_leaders(group, voters).await;
+    }
+    let Some(successor) = successors.first() else { return Ok(()) };
+    match raft.transfer(group, successor, RETRY_FOR).await {
+        // Another removal has taken that vote. The change of the members reports it.
+        Err(ManageError::Refused(why)) if why.ends_with(Raft::NO_VOTER) => Ok(()),
+        result => result,
+    }
 }
 
 /// Refuses with the reason of the last of `choices`, unless one of them would have a majority.

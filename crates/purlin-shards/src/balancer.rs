@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use purlin_consensus::{ManageError, Raft};
-use purlin_coordination::catalogue::plan::{HostState, Plan, Step, next_step};
+use purlin_coordination::catalogue::plan::{HostState, Plan, Step};
 use purlin_core::NodeName;
 use purlin_host::Alarm;
 use tokio::time::{Instant, sleep, timeout};
@@ -152,7 +152,8 @@ impl Inner {
         for (at, it) in shards.iter().enumerate() {
             let Some(led) = survey.shards.get(&it.group) else { continue };
             moving += usize::from(it.shard.target.is_some());
-            if let Some(step) = next_step(it.shard, &led.members, &survey.hosts) {
+            let now = (&led.members, &survey.hosts);
+            if let Some(step) = self.catalogue.next_step(&it.group, it.shard, now).await {
                 groups[at].is_busy = true;
                 steps.push((at, step));
             }

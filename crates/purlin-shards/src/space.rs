@@ -64,7 +64,7 @@ impl<'a> SpaceCheck<'a> {
             let needed = rest / shards.len() as u64 * own.len() as u64;
             if spare < needed {
                 return Err(ShardError::Invalid(format!(
-                    "the disk of {node} has {} MiB available, and the copy needs about {} MiB there: enlarge that disk, or add nodes",
+                    "the disk of {node} has {} MiB beyond its reserve, and the copy needs about {} MiB there: enlarge that disk, or add nodes",
                     spare >> 20,
                     needed.div_ceil(1 << 20)
                 )));

@@ -55,7 +55,7 @@ impl Raft {
     ) -> Option<String> {
         let state = match spare {
             Some(spare) if spare >= needed => return None,
-            Some(spare) => format!("has {} MiB available", spare >> 20),
+            Some(spare) => format!("has {} MiB beyond its reserve", spare >> 20),
             None => "is full or hangs".to_owned(),
         };
         Some(format!(

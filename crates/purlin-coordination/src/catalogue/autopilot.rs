@@ -23,7 +23,7 @@ use tokio::{
 
 use super::{
     Catalogue, LocalCopy, MAIN, Wanted, Write,
-    plan::{Group, Host, HostState, Hosts, Members, Names, Plan, Step, VoterRecord, next_step},
+    plan::{Group, Host, HostState, Hosts, Members, Names, Plan, Step, VoterRecord},
     record::Record,
     settings::wanted_key,
 };
@@ -428,7 +428,7 @@ impl Catalogue {
         hosts.retain(|node, _| {
             marks.keys().all(|it| it.0 != *node) && !survey.is_excluded(node, &self.0.me, group)
         });
-        match next_step(&moving, &own, &hosts) {
+        match self.next_step(group, &moving, (&own, &hosts)).await {
             None => return Ok(()),
             Some(Step::Change(voters, learners)) => {
                 match self.set_members(group, now, &voters, &(&learners | &others)).await {

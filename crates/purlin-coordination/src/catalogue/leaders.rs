@@ -14,7 +14,7 @@ use tokio::{task::JoinSet, time::sleep};
 
 use super::{
     Catalogue,
-    plan::{Members, Names},
+    plan::{Hosts, Members, Names, Step, VoterRecord, next_step},
 };
 
 pub(crate) const FITNESS_METHOD: &str = "purlin-catalogue.fitness";
@@ -124,6 +124,29 @@ impl Catalogue {
         Some(format!(
             "{node} would not stay the leader of group {group}, because {flaw}: repair that, or choose {better}"
         ))
+    }
+
+    /// Lists those of `voters` that would pass the leadership of `group` on.
+    #[purlin_macros::compiled_once]
+    pub async fn unfit_leaders(&self, group: &str, voters: &Names) -> Names {
+        let candidates = self.candidates(voters).await;
+        let is_unfit =
+            |it: &&NodeName| self.better_leader(&candidates, (group, voters), it).is_some();
+        voters.iter().filter(is_unfit).cloned().collect()
+    }
+
+    /// As [`next_step`], but it transfers only to a voter that would stay the leader. If there is none, the
+    /// leader removes itself.
+    pub async fn next_step(
+        &self,
+        group: &str,
+        planned: &VoterRecord,
+        (now, hosts): (&Members, &Hosts),
+    ) -> Option<Step> {
+        let step = next_step(planned, now, hosts);
+        let Some(Step::Transfer(_)) = step else { return step };
+        let current = &now.current - &self.unfit_leaders(group, &now.voters).await;
+        next_step(planned, &Members { current, ..now.clone() }, hosts)
     }
 
     /// Transfers this node's leaderships while it has a failed link that other voters do not have. Never returns.

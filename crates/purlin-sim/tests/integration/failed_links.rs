@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use purlin::{Node, NodeBuilder};
+use purlin::{Node, NodeBuilder, shards::Kind};
 use purlin_sim::{World, condition::members, secs};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -81,4 +81,21 @@ fn a_voter_whose_disk_is_almost_full_takes_no_leadership_over() {
     let mut world = led_by_a(&[], |node| node);
     world.disk("b").limit(world.disk("b").bytes() + (1 << 20));
     assert_eq!(lasting_leaders(world.partition(["a"], ["c"])), ["a"]);
+}
+
+#[test]
+fn a_shard_moves_although_its_new_voter_has_no_link_to_one_that_stays() {
+    let mut world = led_by_a(&[], |node| node);
+    world.on("a", async |node| node.shards().create("s", 1).await).unwrap().unwrap();
+    world.start_with("d", |node| node.raft_voters(NAMES)).unwrap().run_for(secs(5)).unwrap();
+    world.partition(["a"], ["d"]).run_for(secs(10)).unwrap();
+    let shard = |node: &Node| node.raft().unwrap().statuses().pop().unwrap();
+    let start = async move |node: Node| {
+        let (me, to) = (&node.id().name, "d".parse().unwrap());
+        node.raft().unwrap().transfer(&shard(&node).name, me, secs(5)).await.unwrap();
+        node.shards().move_shard((Kind::Keys, "s", 0), Some(me), Some(&to)).await
+    };
+    world.on("b", start).unwrap().unwrap();
+    let voters = world.run_for(secs(10)).unwrap().at("c", shard).unwrap().voters;
+    assert_eq!(Vec::from_iter(voters.iter().map(|it| it.as_str())), ["a", "c", "d"]);
 }
