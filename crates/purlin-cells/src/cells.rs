@@ -267,6 +267,11 @@ impl Inner {
             (self.preferred.load(Relaxed), if request.is_management() { MANAGE } else { USE });
         let mut why = "their Raft group has no leader, or they are starting".to_owned();
         for at in (0..gateways.len()).map(|n| (first + n) % gateways.len()) {
+            // A request would wait for the next connection, and its outcome would then be unknown.
+            if self.rpc.peer(&gateways[at]).is_ok_and(|peer| peer.is_down()) {
+                why = format!("the link to {} has failed", gateways[at]);
+                continue;
+            }
             let reply = match self.gateway.upgrade().filter(|_| gateways[at] == *me) {
                 Some(gateway) => Ok(gateway.answer(me.clone(), request.clone(), deadline).await),
                 None => {

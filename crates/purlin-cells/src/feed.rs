@@ -7,10 +7,11 @@
 
 mod budget;
 mod events;
+mod notices;
 mod tenants;
 mod topics;
 
-pub(crate) use self::topics::serve_notices;
+pub(crate) use self::notices::serve_notices;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

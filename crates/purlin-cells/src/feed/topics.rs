@@ -3,7 +3,7 @@
 //! An imported message has the header [`ORIGIN`], and is never exported again. That prevents loops.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
     time::Duration,
 };
@@ -14,27 +14,26 @@ use minicbor::{
     bytes::{ByteArray, ByteVec},
 };
 use parking_lot::Mutex;
-use purlin_cluster::MembersRpc;
-use purlin_core::{Fnv1a, NodeName, WallTime, watch};
-use purlin_host::WeakHost;
-use purlin_net::rpc::{Method, ServeError};
+use purlin_cluster::Cluster;
+use purlin_core::{Fnv1a, watch};
 use purlin_pubsub::{
     Delivery, Overflow, Pattern, PubSub, PubSubCapability, Publication, SubscribeOptions,
+    Subscription,
 };
 use tokio::{
     task::JoinSet,
     time::{Instant, timeout},
 };
 
-use super::{Limits, Link, service};
-use crate::{CellError, gateway::Gateway, known_gateways::KnownGateways, wire};
+use super::{Limits, Link, notices::Notices, service};
+use crate::{CellError, gateway::Gateway, wire};
 
 /// The header that names the cell in which a message was published.
-const ORIGIN: &str = "purlin-cell";
+pub(super) const ORIGIN: &str = "purlin-cell";
 /// The header of the first message after missed ones: their number, or `unknown`.
 const GAP: &str = "purlin-gap";
 /// The metadata of an outbox's subscription.
-const EXPORTER: &str = "export to other cells";
+pub(super) const EXPORTER: &str = "export to other cells";
 /// A cell that is away for longer than this many bytes misses the oldest messages.
 const BUFFER_BYTES_MAX: usize = 16 << 20;
 const MESSAGE_OVERHEAD: usize = 128;
@@ -46,6 +45,9 @@ const PUBLISH_WITHIN: Duration = Duration::from_secs(1);
 const CONFIRMED_FOR: Duration = Duration::from_millis(100);
 /// The most publishers whose last message a receiver remembers.
 const PUBLISHERS_MAX: usize = 4_096;
+/// Publishers report what a subscription has missed only if it is older than 1 s. This is later.
+const SUBSCRIPTION_OLD_AFTER: Duration = Duration::from_secs(2);
+const BATCH_MAX: usize = 256;
 
 #[derive(Debug, Encode, Decode)]
 struct Carried {
@@ -63,6 +65,14 @@ struct Carried {
     published: Option<(u64, ByteArray<16>)>,
 }
 
+impl Carried {
+    /// Stands for `missed` messages that no other follows. Each release counts a message with an invalid topic as missed.
+    fn gap(missed: u64) -> Self {
+        let (headers, payload) = (Vec::new(), Vec::new().into());
+        Self { topic: String::new(), headers, payload, missed: missed - 1, published: None }
+    }
+}
+
 /// The id of an outbox, and the number of its next message.
 type Cursor = (u64, u64);
 
@@ -77,7 +87,8 @@ pub(super) struct Outbox {
     buffer: Arc<watch::Sender<Buffer>>,
     /// The next number for each cell. A new gateway of that cell continues there.
     sent: Mutex<BTreeMap<String, u64>>,
-    _reader: JoinSet<()>,
+    notices: Arc<Notices>,
+    _tasks: JoinSet<()>,
 }
 
 #[derive(Debug, Default)]
@@ -127,16 +138,15 @@ impl Outbox {
             .messages_max(1 << 16)
             .bytes_max(BUFFER_BYTES_MAX);
         let subscription = pubsub.subscribe_with(pattern, options.metadata(EXPORTER));
-        let mut subscription = subscription.map_err(CellError::unavailable)?;
+        let subscription = subscription.map_err(CellError::unavailable)?;
         let (pattern, buffer) =
             (subscription.pattern().clone(), Arc::new(watch::Sender::new(Buffer::default())));
-        let (filled, mut reader) = (Arc::clone(&buffer), JoinSet::new());
-        reader.spawn(async move {
-            let mut deliveries = Vec::new();
-            while subscription.recv_many(&mut deliveries, 256).await > 0 {
-                filled.send_modify(|buffer| deliveries.drain(..).for_each(|it| buffer.push(it)));
-            }
-        });
+        let notices = Notices::new(gateway.local.clone(), pubsub.clone(), pattern.clone());
+        let (notices, mut tasks) = (Arc::new(notices), JoinSet::new());
+        let repeated = Arc::clone(&notices);
+        tasks.spawn(async move { repeated.repeat_gaps().await });
+        tasks.spawn(fill(Arc::clone(&buffer), subscription));
+        tasks.spawn(count_late_members(Arc::clone(&buffer), gateway.local.cluster().clone()));
         let id = gateway.rng.lock().next_u64();
         Ok(Arc::new(Self {
             id,
@@ -145,26 +155,9 @@ impl Outbox {
             pubsub,
             buffer,
             sent: Mutex::default(),
-            _reader: reader,
+            notices,
+            _tasks: tasks,
         }))
-    }
-
-    /// Gives a gap to this cell's subscribers of the pattern, on all reachable nodes.
-    #[purlin_macros::compiled_once]
-    async fn report_gap(&self, gateway: &Gateway, missed: u64) {
-        if missed == 0 {
-            return;
-        }
-        self.pubsub.report_gap(&self.pattern, missed, EXPORTER);
-        notify(gateway, wire::MISSED, (self.pattern.as_str().to_owned(), missed)).await;
-    }
-
-    /// Makes all reachable nodes drop the delayed messages of former active gateways.
-    #[purlin_macros::compiled_once]
-    async fn report_takeover(&self, gateway: &Gateway) {
-        let (me, now) = (gateway.local.cluster().view().me.clone(), gateway.local.clock().wall());
-        self.pubsub.report_takeover(ORIGIN, me, now);
-        notify(gateway, wire::TAKEOVER, now.as_millis()).await;
     }
 
     pub(super) fn has_loop(&self) -> bool {
@@ -181,10 +174,7 @@ impl Outbox {
         let mut next =
             cursor.map_or_else(|| self.sent.lock().get(cell).copied().unwrap_or(0), |(_, it)| it);
         let mut changes = self.buffer.subscribe();
-        timeout(limits.wait, changes.wait_for(|buffer| buffer.from(next).len() > 0))
-            .await
-            .map(drop)
-            .ok();
+        timeout(limits.wait, changes.wait_for(|buffer| buffer.next > next)).await.map(drop).ok();
         let (buffer, mut page, mut bytes) = (self.buffer.borrow(), Vec::new(), 0);
         for (number, message) in buffer.from(next) {
             if bytes >= limits.bytes_max {
@@ -206,6 +196,10 @@ impl Outbox {
             });
             next = number + 1;
         }
+        if buffer.next > next && buffer.from(next).len() == 0 {
+            page.push(Carried::gap(buffer.next - next));
+            next = buffer.next;
+        }
         // A former active gateway of that cell may ask for old messages.
         self.sent
             .lock()
@@ -216,45 +210,27 @@ impl Outbox {
     }
 }
 
-/// Sends `notice` to the other reachable nodes of this cell.
-async fn notify<T: serde::Serialize>(gateway: &Gateway, method: Method<T, ()>, notice: T) {
-    let view = gateway.local.cluster().view();
-    let others = view.members.iter().filter(|it| it.is_reachable() && it.id != view.me);
-    let others = others.map(|it| it.name().clone()).collect();
-    let replies = gateway.local.call_each(others, method, &notice, PUBLISH_WITHIN).await;
-    // A node that drains, is overloaded or was paused drops the call, and still handles a cast.
-    for (node, _) in replies.into_iter().filter(|(_, reply)| reply.is_err()) {
-        drop(gateway.local.cast(&node, method, &notice, PUBLISH_WITHIN.into()));
+async fn fill(buffer: Arc<watch::Sender<Buffer>>, mut subscription: Subscription) {
+    loop {
+        match subscription.recv_or_gap().await {
+            Ok(None) => return,
+            Ok(Some(first)) => buffer.send_modify(|buffer| {
+                let rest = std::iter::from_fn(|| subscription.try_recv()).take(BATCH_MAX);
+                [first].into_iter().chain(rest).for_each(|it| buffer.push(it));
+            }),
+            Err(missed) => buffer.send_modify(|buffer| buffer.next += missed),
+        }
     }
 }
 
-/// Handles [`wire::MISSED`] and [`wire::TAKEOVER`].
-pub(crate) fn serve_notices(
-    rpc: &MembersRpc,
-    gateways: KnownGateways,
-    host: WeakHost,
-) -> Result<(), ServeError> {
-    let pubsub_for = move |from: &NodeName| -> Option<PubSub> {
-        // A new gateway sends its first notices before the catalogue records it.
-        let is_allowed = gateways.may_vote(from) || gateways.list().contains(from);
-        let host = host.upgrade().filter(|_| is_allowed)?;
-        host.get::<PubSubCapability>().ok().cloned()
-    };
-    let for_gaps = pubsub_for.clone();
-    rpc.serve(wire::MISSED, move |context, (pattern, missed)| {
-        if let Some((pubsub, pattern)) =
-            for_gaps(&context.from.name).zip(Pattern::parse(&pattern).ok())
-        {
-            pubsub.report_gap(&pattern, missed, EXPORTER);
-        }
-        std::future::ready(Ok(()))
-    })?;
-    rpc.serve(wire::TAKEOVER, move |context, at| {
-        if let Some(pubsub) = pubsub_for(&context.from.name) {
-            pubsub.report_takeover(ORIGIN, context.from.clone(), WallTime::from_millis(at));
-        }
-        std::future::ready(Ok(()))
-    })
+/// Counts a missed message if a member has connected just after the subscription began, as when a whole cell starts.
+async fn count_late_members(buffer: Arc<watch::Sender<Buffer>>, cluster: Cluster) {
+    let alive = || BTreeSet::from_iter(cluster.view().alive().map(|it| it.id.clone()));
+    let first = alive();
+    tokio::time::sleep(SUBSCRIPTION_OLD_AFTER).await;
+    if !alive().is_subset(&first) {
+        buffer.send_modify(|buffer| buffer.next += 1);
+    }
 }
 
 #[derive(Debug, Default)]
@@ -312,8 +288,8 @@ impl Sink {
         // The header reaches only the subscribers of one topic, and only with a later message.
         let missed =
             page.iter().map(|it| it.missed).fold(u64::from(is_replaced), u64::saturating_add);
-        let takeover = OptionFuture::from(is_takeover.then(|| outbox.report_takeover(gateway)));
-        tokio::join!(takeover, outbox.report_gap(gateway, missed));
+        let takeover = OptionFuture::from(is_takeover.then(|| outbox.notices.report_takeover()));
+        tokio::join!(takeover, outbox.notices.report_gap(missed));
         let mut refused = 0;
         let count = |missed| {
             let labels = [("export", export.clone()), ("cell", cell.clone())];
@@ -345,7 +321,7 @@ impl Sink {
                 refused += 1;
             }
         }
-        outbox.report_gap(gateway, refused).await;
+        outbox.notices.report_gap(refused).await;
         Ok(())
     }
 }

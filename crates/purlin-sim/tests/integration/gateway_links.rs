@@ -117,6 +117,17 @@ fn a_gateway_in_a_preferred_zone_stays_passive_while_it_reaches_no_other_cell() 
 }
 
 #[test]
+fn a_write_is_not_done_while_its_node_has_no_link_to_the_only_gateway_that_works() {
+    let mut world = federation(&["a1", "a2", "a3", "a4"]);
+    on(&mut world, "a1", async |node| node.cells().set_home("t", "a").await);
+    ["a2", "a3"].into_iter().for_each(|host| block(&mut world, host, &["b1", "c1"]));
+    on(&mut world, "a4", async |node| node.cells().tenant("t").put("k", "1").await);
+    let put = async |node: Node| node.cells().tenant("t").put("k", "2").await;
+    let error = world.partition(["a1"], ["a4"]).run_for(secs(7)).unwrap().on("a4", put).unwrap();
+    assert_eq!(error.unwrap_err().outcome(), purlin::core::Outcome::NotDone);
+}
+
+#[test]
 fn another_gateway_takes_over_if_the_active_one_misses_a_cell_without_a_global_vote() {
     let mut world = federation(&["a1", "a2", "a3"]);
     world.start_cell("d", &["d1"], VOTERS, configure).unwrap().run_for(secs(15)).unwrap();

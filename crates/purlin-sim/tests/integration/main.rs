@@ -10,6 +10,7 @@ mod detectors;
 mod determinism;
 mod events;
 mod experiments;
+mod export_gaps;
 mod failed_links;
 mod founders;
 mod full_disks;
