@@ -78,15 +78,14 @@ impl Notices {
     /// Returns `false` if the gap must be sent again.
     async fn send_gap(&self, member: &Member, missed: u64) -> bool {
         let notice = (self.pattern.as_str().to_owned(), missed);
-        // A node that drains refuses calls, and still handles casts.
-        if member.meta.draining {
-            return self
-                .rpc
-                .cast(member.name(), wire::MISSED, &notice, REPLY_WITHIN.into())
-                .is_ok();
+        match self.rpc.call(member.name(), wire::MISSED, &notice, REPLY_WITHIN).await {
+            Ok(()) | Err(MemberCallError::Call(CallError::NoMethod(_))) => true,
+            // Such a node still handles a cast.
+            Err(MemberCallError::Call(CallError::Draining(_) | CallError::Overloaded(_))) => {
+                self.rpc.cast(member.name(), wire::MISSED, &notice, REPLY_WITHIN.into()).is_ok()
+            }
+            Err(_) => false,
         }
-        let reply = self.rpc.call(member.name(), wire::MISSED, &notice, REPLY_WITHIN).await;
-        matches!(reply, Ok(()) | Err(MemberCallError::Call(CallError::NoMethod(_))))
     }
 
     /// Makes all reachable nodes drop the delayed messages of former active gateways.

@@ -198,7 +198,7 @@ impl GlobalGroup for Gateway {
     }
 
     fn failed_links(&self) -> Option<usize> {
-        Gateway::failed_links(self)
+        Self::failed_links(self)
     }
 
     fn cell_voters(&self) -> BTreeSet<NodeName> {
