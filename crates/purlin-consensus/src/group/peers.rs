@@ -35,11 +35,24 @@ const SUPPORTED_TIMEOUT: Duration = Duration::from_secs(2);
 impl GroupState {
     /// Returns the node to contact in attempt `attempt`.
     ///
+    /// Skips a node whose link has failed. A request would wait for a connection to it, miss the next
+    /// leader, and end as unknown.
+    pub(crate) async fn target(&self, attempt: usize, deadline: Instant) -> Option<NodeName> {
+        let target = self.possible_leader(attempt, deadline).await?;
+        if self.rpc.peer(&target).is_ok_and(|peer| peer.is_down()) {
+            self.hint.lock().take_if(|hint| *hint == target);
+            return None;
+        }
+        Some(target)
+    }
+
+    /// Guesses the leader for attempt `attempt`.
+    ///
     /// A member alternates between its own leader and the leader that other nodes report. A removed
     /// member receives no updates and may not know of its removal. It may even consider itself the
     /// leader. Just after a change of leader, it asks no other node, because that might be the old
     /// leader, which may never reply.
-    pub(crate) async fn target(&self, attempt: usize, deadline: Instant) -> Option<NodeName> {
+    async fn possible_leader(&self, attempt: usize, deadline: Instant) -> Option<NodeName> {
         let hint = || self.leader_hint();
         let Some(engine) = self.engine() else {
             return hint().or_else(|| self.next_contact(&self.contacts.lock()));
