@@ -24,23 +24,36 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The maximum number of groups that one check asks to confirm their leader.
 const GROUPS_ASKED_MAX: usize = 32;
 
-/// Returns alarms for groups without a majority or a leader, for voters that are down, and for unfinished
-/// changes of members.
+/// Returns alarms for groups without a majority or a leader, for voters that are down, for failed links, and for
+/// unfinished changes of members.
 pub async fn group_alarms(node: &ClusterHost) -> Vec<AlarmReport> {
     let Some(raft) = node.service::<CoordinationCapability>().raft() else { return Vec::new() };
     let (statuses, voters) = (raft.statuses(), Box::pin(surveyed_voters(node, raft)).await);
-    let (mut alarms, lost, unformed, changes) = tokio::join!(
+    let (mut alarms, lost, unformed, changes, links) = tokio::join!(
         alarms_of(node, raft, &statuses, voters),
         Box::pin(lost_elsewhere(node, &statuses)),
         Box::pin(unformed(node, raft, &statuses)),
-        Box::pin(crate::changes::alarms(node, &statuses))
+        Box::pin(crate::changes::alarms(node, &statuses)),
+        Box::pin(failed_links(node))
     );
-    alarms.extend(lost.into_iter().chain(changes));
+    alarms.extend(lost.into_iter().chain(changes).chain(links));
     // Another error describes a lost group better.
     if alarms.iter().all(|it| it.severity != Severity::Error) {
         alarms.extend(unformed);
     }
     alarms
+}
+
+async fn failed_links(node: &ClusterHost) -> Option<AlarmReport> {
+    let mut links = node.service::<CoordinationCapability>().catalogue()?.failed_links().await;
+    let [one, other] = links.pop_first()?;
+    let more =
+        if links.is_empty() { String::new() } else { format!(" (and {} more)", links.len()) };
+    let text = format!(
+        "the link between {one} and {other} has failed{more}, so neither end can use a group that the other leads: \
+         open the cluster port in both directions"
+    );
+    Some(cluster_alarm("failed_link", Severity::Warning, text))
 }
 
 /// Reports a new group of jobs, events or tables that waits for a first voter which is not running.
@@ -128,8 +141,8 @@ pub async fn unready_reason(node: &ClusterHost) -> Option<String> {
 /// Whether this node cannot reach a member that is alive. That member may lead any group.
 #[must_use]
 pub fn has_failed_link(node: &ClusterHost) -> bool {
-    let view = node.cluster().view();
-    view.alive().any(|it| node.transport().peer(&it.id).is_some_and(|peer| peer.is_down()))
+    let catalogue = node.service::<CoordinationCapability>().catalogue();
+    catalogue.is_some_and(|it| !it.missed_members().is_empty())
 }
 
 /// Whether this node misses a member, and gets no confirmation of a majority of `main` in `within`.

@@ -25,7 +25,7 @@ use crate::{groups, liveness};
 /// How long a group may lack a leader, or keep failing, before the removal gives up.
 const RETRY_FOR: Duration = Duration::from_secs(15);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-const NO_MAJORITY: &str = "would have no majority";
+const NO_MAJORITY: &str = Raft::NO_MAJORITY;
 /// How long the planners avoid a node that is being removed, unless it starts again.
 const REMOVAL_MARK_FOR: Duration = Duration::from_secs(24 * 3_600);
 /// The timeout of one membership change. A new voter may need a snapshot first.
@@ -415,7 +415,7 @@ async fn check_any_has_majority(
     };
     let mut result = Ok(());
     for voters in choices {
-        match catalogue.voters_refusal(group, voters, RETRY_FOR).await {
+        match catalogue.voters_refusal(group, voters, None, RETRY_FOR).await {
             Some(why) => result = Err(ManageError::Refused(why)),
             None => return Ok(()),
         }

@@ -6,8 +6,8 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use purlin_consensus::{ManageError, Raft};
-use purlin_coordination::catalogue::plan::{HostState, Plan, Step};
+use purlin_consensus::ManageError;
+use purlin_coordination::catalogue::plan::{HostState, Plan, Step, cancels_move};
 use purlin_core::NodeName;
 use purlin_host::Alarm;
 use tokio::time::{Instant, sleep, timeout};
@@ -200,12 +200,13 @@ impl Inner {
             Step::Record(shard) => self.record(it, shard).await.map_err(|error| error.to_string()),
             Step::Change(voters, learners) => {
                 let before = survey.shards.get(group).map(|led| led.members.listed());
+                let present = before.as_ref().map_or(voters, |it| &it.voters).clone();
                 let changed =
                     self.raft.replace_members(group, before, voters, learners, STEP_WITHIN);
                 match changed.await {
-                    // Cancels the move, so that the next plan can choose another node.
-                    Err(ManageError::Refused(why)) if why.ends_with(Raft::NO_SPACE) => {
-                        let shard = Shard { target: Some(voters.clone()), ..it.shard.clone() };
+                    Err(ManageError::Refused(why)) if cancels_move(&why, voters, &survey.hosts) => {
+                        tracing::info!(group, why, "the move of a shard is cancelled");
+                        let shard = Shard { target: Some(present), ..it.shard.clone() };
                         self.record(it, &shard).await.map_err(|error| error.to_string())
                     }
                     result => result.map_err(|error| error.to_string()),

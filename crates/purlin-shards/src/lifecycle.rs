@@ -8,6 +8,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use futures_util::{StreamExt as _, stream};
 use purlin_consensus::ManageError;
 use purlin_coordination::catalogue::plan::HostState;
+use purlin_core::NodeName;
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -15,6 +16,7 @@ use crate::{
     balancer::list,
     layout::{Generation, Layout, StoreId},
     shards::Inner,
+    survey::blocks_founding,
 };
 
 /// The most groups that one step addresses at a time.
@@ -107,6 +109,13 @@ impl Inner {
         let mut missing: Vec<_> = next.shards.iter().flat_map(|shard| &shard.voters).collect();
         missing
             .retain(|it| survey.hosts.get(*it).is_none_or(|it| it.state != HostState::Available));
+        let links = match failure {
+            Some(_) => self.catalogue.failed_links().await,
+            None => BTreeSet::new(),
+        };
+        let blocks =
+            |link: &&[NodeName; 2]| next.shards.iter().any(|it| blocks_founding(link, &it.voters));
+        missing.extend(links.iter().filter(blocks).map(|[_, other]| other));
         let others = self.choose_voters(
             &directory.table,
             &survey,

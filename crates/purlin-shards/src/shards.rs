@@ -10,7 +10,7 @@ use std::{
 use parking_lot::Mutex;
 use purlin_cluster::MembersRpc;
 use purlin_consensus::{Group, Machine, Raft};
-use purlin_coordination::catalogue::plan::{HostState, REPLICAS_MAX};
+use purlin_coordination::catalogue::plan::{HostState, Hosts, REPLICAS_MAX};
 use purlin_coordination::{Coordinator, catalogue::Catalogue, machine::shard::SHARDS_MAX};
 use purlin_core::{Advice, NodeName, watch};
 use purlin_host::{Alarm, DataDir};
@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::{
     Kind, ShardError, Store,
     directory::{Directory, Table},
-    layout::{Generation, KEY_PREFIX, Layout, Names, StoreId},
+    layout::{Generation, KEY_PREFIX, Layout, Names, Shard, StoreId},
     replicas::{Opener, opener},
     survey::Known,
 };
@@ -29,6 +29,9 @@ pub(crate) const ALL_SHARDS_MAX: usize = 4_096;
 /// How long a creation waits for nodes that are still starting, and for its shards to form.
 const CREATE_WITHIN: Duration = Duration::from_secs(20);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+const MOVE_CHECK_WITHIN: Duration = Duration::from_secs(10);
+const HOST_NEEDS: &str = "a node must be alive, reach this one, run this release, have raft.voters and shards.host set, \
+                          and have disk space and no hold";
 
 /// The sharded stores of a cluster. Cheap to clone.
 #[derive(Clone)]
@@ -221,47 +224,34 @@ impl Shards {
         let hosts = Box::pin(inner.survey(&directory.table)).await.hosts;
         let listed =
             directory.table.shards().into_iter().find(|it| it.layout.id == id && it.index == index);
-        if let Some((it, to)) =
-            listed.zip(to).filter(|(it, to)| it.shard.nodes().all(|node| node != *to))
-            && let Some(why) = inner.catalogue.disks(&it.group, None).await.refusal(to)
-        {
-            return Err(ShardError::Invalid(why));
+        if let Some((it, to)) = listed.zip(to) {
+            let why = match moved_voters(it.shard, index, (from, to), &hosts) {
+                Ok(Some(voters)) => {
+                    inner
+                        .catalogue
+                        .voters_refusal(&it.group, &voters, None, MOVE_CHECK_WITHIN)
+                        .await
+                }
+                // A node with a full disk is not available, and this names the cause.
+                Err(_) if it.shard.nodes().all(|node| node != to) => {
+                    inner.catalogue.disks(&it.group, None).await.refusal(to)
+                }
+                _ => None,
+            };
+            why.map_or(Ok(()), |why| Err(ShardError::Invalid(why)))?;
         }
-        let zone = |node: &NodeName| hosts.get(node).and_then(|host| host.zone.as_deref());
-        let invalid = |text: String| Err(ShardError::Invalid(text));
         let moved = inner.change(&id, |layout, _| {
             let shards = layout.current.as_mut().map_or(&mut [][..], |it| &mut it.shards);
             let last = shards.len().saturating_sub(1);
-            let Some(shard) = shards.get_mut(index) else {
-                return invalid(format!("{id} has the shards 0 to {last}, not {index}"));
-            };
-            if let Some(to) = to.filter(|to| from == Some(*to)) {
-                return invalid(format!("the shard cannot move from {to} to {to}"));
-            }
+            let shard = shards.get_mut(index).ok_or_else(|| {
+                ShardError::Invalid(format!("{id} has the shards 0 to {last}, not {index}"))
+            })?;
             shard.is_pinned = to.is_some();
-            let mut voters = shard.target.as_ref().unwrap_or(&shard.voters).clone();
-            let Some(to) =
-                to.filter(|to| !voters.contains(*to) || from.is_some_and(|it| voters.contains(it)))
-            else {
-                return Ok(());
-            };
-            let near = voters.iter().min_by_key(|voter| zone(voter) != zone(to));
-            let Some(from) = from.or(near).cloned() else { return Ok(()) };
-            if shard.target.is_some() {
-                return Err(ShardError::Unavailable(format!(
-                    "shard {index} is moving: wait for that"
-                )));
-            } else if hosts.get(to).is_none_or(|host| host.state != HostState::Available) {
-                return invalid(format!(
-                    "{to} cannot hold a shard: it must be an alive member, with shards.host set, disk space and no hold"
-                ));
-            } else if !voters.contains(&from) {
-                return invalid(format!("{from} has no replica of shard {index}"));
-            } else if !voters.insert(to.clone()) {
-                return invalid(format!("{to} has a replica of shard {index} already"));
+            if let Some(to) = to
+                && let Some(voters) = moved_voters(shard, index, (from, to), &hosts)?
+            {
+                shard.target = Some(voters);
             }
-            voters.remove(&from);
-            shard.target = Some(voters);
             Ok(())
         });
         Box::pin(moved).await.map(drop)
@@ -341,6 +331,36 @@ impl Shards {
     pub fn knows(&self, kind: Kind, name: &str) -> bool {
         let id = StoreId::new(kind, name);
         self.0.as_ref().is_some_and(|inner| inner.table.borrow().layouts.contains_key(&id))
+    }
+}
+
+/// Returns the voters of `shard` after an operator's move, or `None` if it has them or is getting them.
+fn moved_voters(
+    shard: &Shard,
+    index: usize,
+    (from, to): (Option<&NodeName>, &NodeName),
+    hosts: &Hosts,
+) -> Result<Option<Names>, ShardError> {
+    let zone = |node: &NodeName| hosts.get(node).and_then(|host| host.zone.as_deref());
+    let invalid = |text: String| Err(ShardError::Invalid(text));
+    let mut voters = shard.target.as_ref().unwrap_or(&shard.voters).clone();
+    if from == Some(to) {
+        return invalid(format!("the shard cannot move from {to} to {to}"));
+    } else if voters.contains(to) && from.is_none_or(|it| !voters.contains(it)) {
+        return Ok(None);
+    }
+    let near = voters.iter().min_by_key(|voter| zone(voter) != zone(to));
+    let Some(from) = from.or(near).cloned() else { return Ok(None) };
+    if shard.target.is_some() {
+        Err(ShardError::Unavailable(format!("shard {index} is moving: wait for that")))
+    } else if hosts.get(to).is_none_or(|host| host.state != HostState::Available) {
+        invalid(format!("{to} cannot hold a shard: {HOST_NEEDS}"))
+    } else if !voters.remove(&from) {
+        invalid(format!("{from} has no replica of shard {index}"))
+    } else if !voters.insert(to.clone()) {
+        invalid(format!("{to} has a replica of shard {index} already"))
+    } else {
+        Ok(Some(voters))
     }
 }
 
@@ -488,17 +508,25 @@ impl Inner {
         }
         let survey = self.survey(&table).await;
         let available = survey.hosts.values().filter(|it| it.state == HostState::Available).count();
-        self.choose_voters(&table, &survey, copied, count as usize, replicas).await.ok_or_else(|| {
-            if let Some(id) = copied.filter(|_| available >= replicas) {
-                return ShardError::Unavailable(format!(
-                    "the nodes lack the disk space for a second copy of {id}: enlarge their disks, or add nodes"
-                ));
-            }
-            ShardError::Unavailable(format!(
-                "{replicas} replicas need as many nodes, but {available} can hold shards: a node must be \
-                 alive, run this release, have raft.voters and shards.host set, and have disk space and no hold"
-            ))
-        })
+        let chosen = self.choose_voters(&table, &survey, copied, count as usize, replicas).await;
+        if let Some(voters) = chosen {
+            return Ok(voters);
+        }
+        Err(ShardError::Unavailable(if available < replicas {
+            format!(
+                "{replicas} replicas need as many nodes, but {available} can hold shards: {HOST_NEEDS}"
+            )
+        } else if let Some([one, other]) = self.catalogue.failed_links().await.first() {
+            format!(
+                "new shards cannot form: repair the link between {one} and {other}, or add a node"
+            )
+        } else if let Some(id) = copied {
+            format!(
+                "the nodes lack the disk space for a second copy of {id}: enlarge their disks, or add nodes"
+            )
+        } else {
+            "a link between the nodes has failed for a moment: repeat the request".to_owned()
+        }))
     }
 }
 

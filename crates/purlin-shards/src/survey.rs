@@ -216,7 +216,8 @@ impl Inner {
         self.catalogue.disks(Raft::PLACED_PREFIX, Some(&nodes)).await
     }
 
-    /// Chooses the voters of `count` new shards, with disk space for the keys of the store `copied`.
+    /// Chooses the voters of `count` new shards, with disk space for the keys of the store `copied`. It avoids the
+    /// failed links that would keep one from forming.
     #[purlin_macros::compiled_once]
     pub(crate) async fn choose_voters(
         &self,
@@ -227,11 +228,17 @@ impl Inner {
         replicas: usize,
     ) -> Option<Vec<Names>> {
         let bytes = copied.map_or(0, |id| crate::space::needed_for(survey.bytes_of(table, id)));
-        let mut plan = Plan::new(&survey.hosts, survey.groups(table));
-        if bytes > 0 {
-            plan = plan.limited_to(self.disks(survey).await.capacity([]));
+        let disks = if bytes > 0 { Some(self.disks(survey).await) } else { None };
+        let (links, mut hosts) = (self.catalogue.failed_links().await, survey.hosts.clone());
+        loop {
+            let capacity = disks.as_ref().map(|it| it.capacity([])).unwrap_or_default();
+            let plan = Plan::new(&hosts, survey.groups(table)).limited_to(capacity);
+            let all = plan.place(count, replicas, bytes / count as u64)?;
+            match links.iter().find(|link| all.iter().any(|it| blocks_founding(link, it))) {
+                Some([_, other]) => hosts.get_mut(other)?.state = HostState::Resting,
+                None => return Some(all),
+            }
         }
-        plan.place(count, replicas, bytes / count as u64)
     }
 
     /// Makes the leader of `main` follow the table now. Otherwise it finds the first store at its next check.
@@ -280,6 +287,11 @@ impl Inner {
         };
         Host { zone: member.and_then(|it| it.meta.zone.clone()), state }
     }
+}
+
+/// Whether a new group with these `voters` needs `link`. Its first voter must reach all others.
+pub(crate) fn blocks_founding([one, other]: &[NodeName; 2], voters: &Names) -> bool {
+    voters.first() == Some(one) && voters.contains(other)
 }
 
 impl Known {

@@ -211,7 +211,7 @@ fn a_voter_leaves_main_only_without_a_conflicting_hold_and_waits_for_the_other_g
     assert!(members.contains("n3") && !members.contains("n2    yes"), "{members}");
 }
 
-/// Returns three nodes, of which n1 leads `main`, and the experiment that cuts the link between the others.
+/// Starts three nodes, makes n1 the leader of `main`, and cuts the link between n2 and n3 until the second value is dropped.
 fn with_unlinked_followers() -> (Cluster, impl Sized) {
     let cluster = Cluster::start_with(Sandbox::new(), 3, &["--allow-chaos"]);
     wait_for(&cluster, 1, "raft transfer main n1", 0, "");
@@ -221,6 +221,14 @@ fn with_unlinked_followers() -> (Cluster, impl Sized) {
     let experiment = cluster.sandbox.spawn("--node n1 chaos run cut.toml --force");
     wait_for(&cluster, 2, "chaos show", 0, "(lease");
     (cluster, experiment)
+}
+
+#[test]
+fn the_status_of_each_node_names_a_failed_link() {
+    let (cluster, _experiment) = with_unlinked_followers();
+    for node in 1..=3 {
+        wait_for(&cluster, node, "status", 0, "the link between n2 and n3 has failed");
+    }
 }
 
 #[test]

@@ -48,7 +48,7 @@ impl Raft {
         }
         let mut voters = self.status_of(name).map(|it| it.voters).unwrap_or_default();
         let left = match voters.remove(&self.0.me) {
-            true => self.check_new_voters(name, &voters, within).await?,
+            true => self.check_new_voters(name, &voters, None, within).await?,
             false => within,
         };
         self.manage(name, ManageRequest::Leave { name: self.0.me.clone() }, left).await?;

@@ -324,7 +324,7 @@ impl Raft {
         learners: &BTreeSet<NodeName>,
         within: Duration,
     ) -> Result<(), ManageError> {
-        let left = self.check_new_voters(name, voters, within).await?;
+        let left = self.check_new_voters(name, voters, None, within).await?;
         self.replace_members(name, None, voters, learners, left).await
     }
 
@@ -334,11 +334,13 @@ impl Raft {
         &self,
         name: &str,
         voters: &BTreeSet<NodeName>,
+        replaced: Option<&BTreeSet<NodeName>>,
         within: Duration,
     ) -> Result<Duration, ManageError> {
         let Some(registrar) = self.0.registrar.get() else { return Ok(within) };
         let started = tokio::time::Instant::now();
-        match tokio::time::timeout(within, registrar.voters_refusal(name, voters, within)).await {
+        let refusal = registrar.voters_refusal(name, voters, replaced, within);
+        match tokio::time::timeout(within, refusal).await {
             Ok(None) => Ok(within.saturating_sub(started.elapsed())),
             Ok(Some(why)) => Err(ManageError::Refused(why)),
             Err(_elapsed) => Err(ManageError::NoQuorum(name.to_owned())),
@@ -348,6 +350,9 @@ impl Raft {
     /// The refusal of [`Raft::replace_members`] for a group with other members.
     #[doc(hidden)]
     pub const MEMBERS_CHANGED: &str = "the members of the group have changed meanwhile";
+    /// A part of each refusal of voters that would stop their group.
+    #[doc(hidden)]
+    pub const NO_MAJORITY: &str = "would have no majority";
     /// The end of the refusal of [`Raft::transfer`] to a node without a vote.
     #[doc(hidden)]
     pub const NO_VOTER: &str = "does not vote in this group";
@@ -374,8 +379,12 @@ impl Raft {
                 "{both} cannot be both a voter and a learner"
             )));
         }
+        let left = match replaces.as_ref().map(|it| &it.voters).filter(|it| *it != voters) {
+            None => within,
+            replaced => self.check_new_voters(name, voters, replaced, within).await?,
+        };
         let (voters, learners) = (voters.clone(), learners.clone());
-        self.manage(name, ManageRequest::Members { voters, learners, replaces }, within).await
+        self.manage(name, ManageRequest::Members { voters, learners, replaces }, left).await
     }
 
     /// Transfers leadership of group `name` to the voter `to` and waits until it is the leader. Any

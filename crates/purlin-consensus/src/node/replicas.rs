@@ -46,11 +46,13 @@ pub trait Registrar: Send + Sync + 'static {
         false
     }
 
-    /// Explains why `group` would have no majority with these voters. The caller waits for at most `within`.
+    /// Explains why `group` would have no majority with these voters. A step of a move or a removal names
+    /// the voters that it replaces. The caller waits for at most `within`.
     fn voters_refusal<'a>(
         &'a self,
         _group: &'a str,
         _voters: &'a BTreeSet<NodeName>,
+        _replaced: Option<&'a BTreeSet<NodeName>>,
         _within: Duration,
     ) -> BoxFuture<'a, Option<String>> {
         Box::pin(std::future::ready(None))

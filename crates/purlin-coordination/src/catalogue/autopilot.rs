@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use purlin_consensus::{GroupStatus, Raft, Role, placement};
+use purlin_consensus::{GroupStatus, Role, placement};
 use purlin_core::NodeName;
 use purlin_host::GroupMembers;
 use tokio::{
@@ -23,7 +23,7 @@ use tokio::{
 
 use super::{
     Catalogue, LocalCopy, MAIN, Wanted, Write,
-    plan::{Group, Host, HostState, Hosts, Members, Names, Plan, Step, VoterRecord},
+    plan::{Group, Host, HostState, Hosts, Members, Names, Plan, Step, VoterRecord, cancels_move},
     record::Record,
     settings::wanted_key,
 };
@@ -432,7 +432,7 @@ impl Catalogue {
             None => return Ok(()),
             Some(Step::Change(voters, learners)) => {
                 match self.set_members(group, now, &voters, &(&learners | &others)).await {
-                    Err(why) if why.contains(Raft::NO_SPACE) => {}
+                    Err(why) if cancels_move(&why, &voters, &hosts) => {}
                     result => return result,
                 }
             }

@@ -81,11 +81,12 @@ impl Registrar for Hooks {
         &'a self,
         group: &'a str,
         voters: &'a Names,
+        replaced: Option<&'a Names>,
         within: Duration,
     ) -> BoxFuture<'a, Option<String>> {
-        Box::pin(
-            async move { Catalogue(self.0.upgrade()?).voters_refusal(group, voters, within).await },
-        )
+        Box::pin(async move {
+            Catalogue(self.0.upgrade()?).voters_refusal(group, voters, replaced, within).await
+        })
     }
 
     fn leader_refusal<'a>(

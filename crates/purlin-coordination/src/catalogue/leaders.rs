@@ -4,7 +4,10 @@
 //! node at the other end can neither write nor follow. Each transfer that is only a preference uses the same
 //! comparison, or it would undo the transfers of this module.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use purlin_consensus::Role;
 use purlin_core::NodeName;
@@ -52,8 +55,20 @@ impl Fitness {
     }
 }
 
-/// The fitness of the voters that have replied. A node of an earlier release does not reply.
+/// The fitness of the nodes that have replied. A node of an earlier release does not reply.
 struct Candidates(BTreeMap<NodeName, Fitness>);
+
+impl Candidates {
+    /// A member that all candidates miss may have crashed, so its links do not count.
+    fn failed_links(&self) -> BTreeSet<[NodeName; 2]> {
+        let is_reached = |node: &&NodeName| self.0.values().any(|it| !it.missed.contains(*node));
+        let links = self.0.iter().flat_map(|(one, it)| {
+            let others = it.missed.iter().filter(is_reached);
+            others.map(move |other| [one.min(other).clone(), one.max(other).clone()])
+        });
+        links.collect()
+    }
+}
 
 impl Catalogue {
     pub(super) fn serve_fitness(&self) -> Result<(), ServeError> {
@@ -64,16 +79,27 @@ impl Catalogue {
         Fitness {
             has_full_disk: !self.0.raft.has_disk_space(),
             missed_gateways: self.global().map_or(0, |it| it.failed_links().unwrap_or(usize::MAX)),
-            missed: self.failed_links(),
+            missed: self.missed_members(),
         }
     }
 
     /// Lists the alive members whose connections have failed.
-    fn failed_links(&self) -> Names {
+    #[must_use]
+    pub fn missed_members(&self) -> Names {
         let (view, transport) = (self.0.rpc.cluster().view(), self.0.rpc.transport());
         let failed =
             view.alive().filter(|it| transport.peer(&it.id).is_some_and(|it| it.is_down()));
         failed.map(|it| it.name().clone()).collect()
+    }
+
+    /// Lists the pairs of running members that cannot call each other. It is empty with the overlay on, which relays.
+    #[purlin_macros::compiled_once]
+    pub async fn failed_links(&self) -> BTreeSet<[NodeName; 2]> {
+        if self.0.rpc.cluster().overlay().is_on() {
+            return BTreeSet::new();
+        }
+        let members = self.reachable_others().into_iter().chain([self.0.me.clone()]);
+        self.candidates(&members.collect()).await.failed_links()
     }
 
     async fn candidates(&self, voters: &Names) -> Candidates {
@@ -153,7 +179,7 @@ impl Catalogue {
     pub(super) async fn yield_leaderships(&self) {
         loop {
             sleep(CHECK_EVERY).await;
-            if self.failed_links().is_empty() {
+            if self.missed_members().is_empty() {
                 continue;
             }
             let led = self.0.raft.statuses().into_iter().filter(|it| it.role == Role::Leader);

@@ -1,10 +1,13 @@
-//! Checks the voters that an operator has chosen for a group. Its leader checks only that a majority of them replies.
+//! Checks the new voters of a group before each change.
+//!
+//! Its leader checks only that a majority of them replies. That leader may be leaving, or about to stop.
 
 use std::time::Duration;
 
+use purlin_consensus::Raft;
 use purlin_core::NodeName;
 
-use super::{Catalogue, Mark, plan::Names, survey::SURVEY_WITHIN};
+use super::{Catalogue, Mark, Survey, plan::Names, survey::SURVEY_WITHIN};
 
 fn list(nodes: &Names) -> String {
     Vec::from_iter(nodes.iter().map(NodeName::as_str)).join(", ")
@@ -13,38 +16,47 @@ fn list(nodes: &Names) -> String {
 impl Catalogue {
     /// Explains why `group` must not have these `voters`, because of holds, disks or links.
     /// It waits for only a part of `within`, because a group can change without `main` or a silent member.
+    ///
+    /// A step of a move or a removal names the voters that it has `replaced`. It is refused only if those are more
+    /// reliable, and its planner has checked the disk space.
     #[purlin_macros::compiled_once]
     pub async fn voters_refusal(
         &self,
         group: &str,
         voters: &Names,
+        replaced: Option<&Names>,
         within: Duration,
     ) -> Option<String> {
-        let within = SURVEY_WITHIN.min(within / 5);
+        let (within, view) = (SURVEY_WITHIN.min(within / 5), self.0.rpc.cluster().view());
+        let runs = |name: &NodeName| view.get(name).is_some_and(|it| it.is_reachable());
+        if replaced.is_some_and(|it| voters.len() <= it.len() && !it.difference(voters).any(runs)) {
+            // Only down voters leave, so the group cannot get worse.
+            return None;
+        }
+        let asked = replaced.map(|it| it | voters);
         let (marks, survey, disks) = tokio::join!(
             self.known_marks(within),
-            self.survey_within(None, vec![group.to_owned()], within),
-            self.disks_within(group, None, within)
+            self.survey_within(asked.clone(), vec![group.to_owned()], within),
+            self.disks_within(group, asked.as_ref(), within)
         );
-        let is_majority = |nodes: &Names| nodes.len() * 2 > voters.len();
-        let view = self.0.rpc.cluster().view();
-        let running =
-            voters.iter().filter(|name| view.get(name).is_some_and(|it| it.is_reachable()));
-        let (held, staying): (Names, Names) =
-            running.cloned().partition(|it| marks.contains_key(&(it.clone(), Mark::Stop)));
-        if !is_majority(&staying) {
-            return (!held.is_empty()).then(|| {
-                format!(
-                    "a hold has reserved the stop of {}, and group {group} would then have {} of {} voters: choose \
-                     other voters, or wait until the hold has ended",
-                    list(&held),
-                    staying.len(),
-                    voters.len()
-                )
-            });
+        let held = marks.into_keys().filter(|(_, mark)| *mark == Mark::Stop).map(|(node, _)| node);
+        let held = Names::from_iter(held);
+        let present = survey.majorities(&Names::new()).into_iter().find(|it| it.group == group);
+        if replaced.is_some() {
+            present.as_ref()?.tolerates(&held)?;
         }
-        let present = survey.majorities(&Names::new()).into_iter().find(|it| it.group == group)?;
-        let mut new = voters.iter().filter(|node| !present.has_voter(node));
+        let (held, staying): (Names, Names) =
+            voters.iter().filter(|it| runs(it)).cloned().partition(|it| held.contains(it));
+        let refusal = |why: String| format!("group {group} {}{why}", Raft::NO_MAJORITY);
+        if !is_majority(&staying, voters) {
+            let why = format!(
+                ", because a hold has reserved the stop of {}: choose other voters, or wait until the hold has ended",
+                list(&held)
+            );
+            return (!held.is_empty()).then(|| refusal(why));
+        }
+        let present = present?;
+        let mut new = voters.iter().filter(|node| replaced.is_none() && !present.has_voter(node));
         if let Some(why) = new.find_map(|node| disks.refusal(node)) {
             return Some(why);
         }
@@ -54,24 +66,33 @@ impl Catalogue {
             let log = survey.replicas.get(node).and_then(|it| it.get(group));
             disks.is_full(node) || log.is_some_and(|it| it.cannot_vote() && !it.is_excluded)
         });
-        if !is_majority(&working) {
-            return Some(format!(
-                "group {group} would have no majority, because the disk of {} is full, hangs or is \
-                 damaged: see `purlin status`, or choose other voters",
+        if !is_majority(&working, voters) {
+            return Some(refusal(format!(
+                ", because the disk of {} is full, hangs or is damaged: see `purlin status`, or choose other voters",
                 list(&impaired)
-            ));
+            )));
         }
-        let missed = self.missed_nodes(&working, working.clone(), false, within).await;
-        let can_lead = |node| match missed.get(node) {
-            Some(missed) => is_majority(&(&working - missed)),
+        let can_lead = self.any_reaches_majority(&working, voters, &survey, within).await;
+        (!can_lead).then(|| refusal(format!(": repair the links between {}", list(&working))))
+    }
+
+    /// Whether one of `working` reaches enough of them for a majority of `voters`.
+    async fn any_reaches_majority(
+        &self,
+        working: &Names,
+        voters: &Names,
+        survey: &Survey,
+        within: Duration,
+    ) -> bool {
+        let missed = self.missed_nodes(working, working.clone(), false, within).await;
+        working.iter().any(|node| match missed.get(node) {
+            Some(missed) => is_majority(&(working - missed), voters),
             // A node of an earlier release replies without a list.
             None => survey.has_reply(node),
-        };
-        (!working.iter().any(can_lead)).then(|| {
-            format!(
-                "group {group} would have no majority: repair the links between {}",
-                list(&working)
-            )
         })
     }
+}
+
+fn is_majority(nodes: &Names, voters: &Names) -> bool {
+    nodes.len() * 2 > voters.len()
 }

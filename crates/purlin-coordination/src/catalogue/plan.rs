@@ -18,7 +18,7 @@ use purlin_core::NodeName;
 
 pub use self::{
     leaders::Transfer,
-    steps::{Members, Step, VoterRecord, next_step},
+    steps::{Members, Step, VoterRecord, cancels_move, next_step},
 };
 
 pub type Names = BTreeSet<NodeName>;

@@ -1,7 +1,7 @@
 //! The steps of a move. Each follows from the record and the leader's report alone, so another
 //! balancer can continue at any point.
 
-use purlin_consensus::{GroupStatus, node::LAG_MAX, placement};
+use purlin_consensus::{GroupStatus, Raft, node::LAG_MAX, placement};
 use purlin_core::NodeName;
 use serde::{Deserialize, Serialize};
 
@@ -73,8 +73,6 @@ pub fn next_step(planned: &VoterRecord, now: &Members, hosts: &Hosts) -> Option<
             ..*planned
         }))
     };
-    let is_available =
-        |node: &NodeName| hosts.get(node).is_some_and(|it| it.state == HostState::Available);
     let Some(target) = &planned.target else {
         return match now.is_joint {
             // The leader that began this change may have crashed, so the balancer completes it.
@@ -84,7 +82,7 @@ pub fn next_step(planned: &VoterRecord, now: &Members, hosts: &Hosts) -> Option<
         };
     };
     let new: Names = target - &now.voters;
-    if !new.iter().all(is_available) {
+    if !new.iter().all(|it| is_available(hosts, it)) {
         // The move is cancelled. The next steps remove its learner.
         return record(&planned.voters, Some(&now.voters));
     }
@@ -95,11 +93,23 @@ pub fn next_step(planned: &VoterRecord, now: &Members, hosts: &Hosts) -> Option<
         return None;
     }
     let mut successors = target.intersection(&now.voters).filter(|it| now.current.contains(*it));
-    match successors.find(|it| is_available(it)) {
+    match successors.find(|it| is_available(hosts, it)) {
         Some(successor) if !target.contains(&now.leader) => Some(Step::Transfer(successor.clone())),
         _ if now.voters == *target && now.learners.is_empty() && !now.is_joint => {
             record(target, None)
         }
         _ => Some(Step::Change(target.clone(), Names::new())),
     }
+}
+
+/// Whether the refusal of a step to `voters` cancels its move, so that the next plan can choose another node or
+/// replace a dead voter first. A move among available nodes waits instead, because the plan would repeat it.
+#[must_use]
+pub fn cancels_move(refusal: &str, voters: &Names, hosts: &Hosts) -> bool {
+    refusal.contains(Raft::NO_SPACE)
+        || (refusal.contains(Raft::NO_MAJORITY) && !voters.iter().all(|it| is_available(hosts, it)))
+}
+
+fn is_available(hosts: &Hosts, node: &NodeName) -> bool {
+    hosts.get(node).is_some_and(|it| it.state == HostState::Available)
 }
