@@ -41,6 +41,7 @@ pub(crate) mod relay;
 mod relayed_interest;
 mod subscribe;
 pub(crate) mod takeover;
+mod unreachable;
 mod unsent;
 mod wide;
 
@@ -134,6 +135,7 @@ pub(crate) struct Hub {
     credit_bytes: u64,
     pub(crate) relay: Relay,
     takeover: takeover::LastTakeover,
+    unreachable: Mutex<unreachable::Unreachable>,
 }
 
 impl Hub {
@@ -167,6 +169,7 @@ impl Hub {
             closed: AtomicBool::new(false),
             credit_bytes: 8 << 20,
             takeover: OnceLock::new(),
+            unreachable: Mutex::default(),
         }
     }
 

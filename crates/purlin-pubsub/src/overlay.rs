@@ -8,7 +8,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use futures_util::{FutureExt, future::BoxFuture};
-use purlin_cluster::{Cluster, Member, Overlay, view::Watch};
+use purlin_cluster::{Cluster, Member, Overlay, State, view::Watch};
 use purlin_core::{Clock, NodeId};
 use purlin_net::{
     ChannelId, Peer, Transport, Urgency, WeakTransport,
@@ -80,6 +80,15 @@ fn apply(hub: &Hub, peers: &Peers, overlay: &Overlay) {
     hub.set_members(overlay.is_on(), members, &|includes| {
         overlay.neighbours_among(|member| is_allowed(member) && includes(&member.id))
     });
+    let by_id = peers.by_id.load();
+    let is_connected = |member: &&Member| by_id.get(&member.id).is_some_and(Peer::is_up);
+    for member in overlay.view.members.iter().filter(is_connected) {
+        match member.state {
+            // The membership may close this connection before its keepalive times out.
+            State::Suspect | State::Down => hub.on_link_lost(&member.id, true),
+            _ => hub.on_link_works(&member.id),
+        }
+    }
 }
 
 /// The transport's peers. The transport owns pubsub's service, so this must not keep it open.

@@ -264,6 +264,7 @@ impl Hub {
         links.iter().for_each(|link| link.maintain());
         self.send_unsent();
         self.expire_down_peers();
+        self.report_ended_publishers();
     }
 
     /// `None` on a node that follows no membership, where all messages are direct.

@@ -28,6 +28,25 @@ fn a_cut_off_subscriber_gets_its_gap_although_the_active_gateway_has_restarted()
 }
 
 #[test]
+fn a_cut_off_subscriber_gets_its_gap_although_the_export_has_ended_before_that_restart() {
+    let (mut world, active, subscription) = subscribed_on("a4");
+    publish(world.isolate("a4").run_for(secs(20)).unwrap(), "b1", "x", "lost".into());
+    let unexport = async |node: Node| node.cells().unexport(&Export::topics("x")).await;
+    on(world.run_for(secs(1)).unwrap(), "a1", unexport);
+    world.run_for(secs(1)).unwrap().crash(&active).restart(&active).unwrap();
+    world.run_for(secs(20)).unwrap().heal().run_for(secs(20)).unwrap();
+    assert!(subscription.lagged() > 0);
+}
+
+#[test]
+fn other_cells_get_a_gap_if_a_cut_off_publisher_crashes() {
+    let (mut world, _, subscription) = subscribed_on("b1");
+    publish(world.isolate("a4").run_for(secs(20)).unwrap(), "a4", "x", "lost".into());
+    world.crash("a4").heal().restart("a4").unwrap().run_for(secs(20)).unwrap();
+    assert!(subscription.lagged() > 0);
+}
+
+#[test]
 fn other_cells_get_a_gap_for_the_messages_of_a_cut_off_publisher() {
     let (mut world, _, subscription) = subscribed_on("b1");
     world.isolate("a4").run_for(secs(20)).unwrap();

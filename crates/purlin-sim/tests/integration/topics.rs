@@ -42,7 +42,9 @@ fn a_subscription_that_begins_in_a_partition_gets_a_gap_only_if_it_missed_a_mess
 fn a_subscription_gets_a_gap_from_a_node_that_has_started_in_a_partition() {
     for mut world in clusters() {
         let subscription = subscribe(&world, "missed");
-        world.run_for(secs(2)).unwrap().crash("b").isolate("b").restart("b").unwrap();
+        // A crash that `a` has not noticed before the partition would be another gap.
+        world.run_for(secs(2)).unwrap().crash("b").run_for(ms(200)).unwrap();
+        world.isolate("b").restart("b").unwrap();
         publish(&mut world, "missed", secs(5));
         world.heal().run_for(secs(30)).unwrap();
         assert_eq!(subscription.lagged(), 1);
@@ -77,4 +79,36 @@ fn a_subscription_gets_a_gap_from_a_partition_that_ends_before_a_member_is_down(
         world.heal().run_for(secs(30)).unwrap();
         assert_eq!(subscription.lagged(), 1);
     }
+}
+
+/// Returns the gap of a subscription in a full mesh, after `fault` and a restart of the publisher `b`.
+fn gap_after_restart(fault: fn(&mut World)) -> u64 {
+    let [mut world, _] = clusters();
+    let subscription = subscribe(&world, "x");
+    fault(world.run_for(secs(2)).unwrap());
+    world.crash("b").heal().restart("b").unwrap().run_for(secs(40)).unwrap();
+    subscription.lagged()
+}
+
+#[test]
+fn a_subscription_gets_a_gap_if_a_cut_off_publisher_crashes() {
+    let fault =
+        |world: &mut World| publish(world.isolate("b").run_for(secs(10)).unwrap(), "x", secs(1));
+    assert_eq!(gap_after_restart(fault), 1);
+}
+
+#[test]
+fn a_paused_subscriber_gets_a_gap_if_its_publisher_has_restarted() {
+    let fault = |world: &mut World| {
+        publish(world.pause("a", secs(30)).run_for(secs(20)).unwrap(), "x", secs(1));
+    };
+    assert_eq!(gap_after_restart(fault), 1);
+}
+
+#[test]
+fn the_crash_of_a_connected_publisher_is_no_gap_even_after_an_earlier_partition() {
+    let fault = |world: &mut World| {
+        world.isolate("b").run_for(secs(10)).unwrap().heal().run_for(secs(20)).unwrap();
+    };
+    assert_eq!(gap_after_restart(fault), 0);
 }
