@@ -252,7 +252,8 @@ impl Service for CellsService {
 
     async fn alarms(&self, _: &Host) -> Vec<Alarm> {
         let Some(gateway) = self.gateway() else {
-            return self.cells.inner.iter().filter_map(|it| it.gateways.alarm()).collect();
+            let Some(inner) = &self.cells.inner else { return Vec::new() };
+            return Vec::from_iter(Box::pin(inner.alarm()).await);
         };
         Box::pin(gateway.alarms()).await
     }

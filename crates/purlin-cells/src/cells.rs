@@ -16,7 +16,8 @@ use bytes::Bytes;
 use futures_util::{FutureExt as _, future::BoxFuture};
 use minicbor::{Decode, bytes::ByteVec};
 use purlin_cluster::MembersRpc;
-use purlin_core::{Outcome, backoff::Backoff};
+use purlin_core::{NodeName, Outcome, backoff::Backoff};
+use purlin_host::Alarm;
 use purlin_net::{Method, Rejection};
 use purlin_replica::ReplicaSet;
 use serde::{Serialize, de::DeserializeOwned};
@@ -36,6 +37,8 @@ const DEFAULT_WITHIN: Duration = Duration::from_secs(5);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(100));
 /// A later attempt could end only with a timeout, which would hide the cause.
 const ATTEMPT_MIN: Duration = Duration::from_millis(400);
+/// A capability has 700 ms for its alarms.
+const PROBE_WITHIN: Duration = Duration::from_millis(400);
 
 /// The cells of a federation, as one node uses them. Cheap to clone.
 ///
@@ -260,15 +263,53 @@ impl Cells {
 }
 
 impl Inner {
-    /// Asks the gateways in turn, until the active one replies.
     async fn attempt(&self, request: &Request, deadline: Instant) -> Result<ByteVec, CellError> {
+        let why = match self.ask_gateways(request, deadline).await {
+            Ok(reply) => return reply,
+            Err(why) => why,
+        };
+        if self.gateway.strong_count() == 0 {
+            self.gateways.refresh(deadline - Instant::now()).await;
+        }
+        Err(CellError::Unavailable(format!("no gateway of {} is active: {why}", self.config.name)))
+    }
+
+    /// Reports that this node, which is no gateway, cannot use the active one.
+    pub(crate) async fn alarm(&self) -> Option<Alarm> {
+        if let Some(alarm) = self.gateways.alarm() {
+            return Some(alarm);
+        }
+        let mut unlinked = self.gateways.list();
+        unlinked.retain(|it| self.has_failed_link(it));
+        let names = unlinked.iter().map(|it| it.to_string()).reduce(|all, it| all + ", " + &it)?;
+        // No tenant follows this name, so the reply is small.
+        let request = Request::Homes(None, char::MAX.into());
+        self.ask_gateways(&request, Instant::now() + PROBE_WITHIN).await.err()?;
+        let text = format!(
+            "{} has no link to {names}, and no other gateway is active, so it refuses requests for tenants and global \
+             keys: repair the link, or use another node",
+            self.rpc.cluster().node().name
+        );
+        Some(Alarm::error("gateway", text))
+    }
+
+    fn has_failed_link(&self, gateway: &NodeName) -> bool {
+        self.rpc.peer(gateway).is_ok_and(|peer| peer.is_down())
+    }
+
+    /// Asks the gateways in turn, and returns the reply of the active one. The error says why none has taken the request.
+    async fn ask_gateways(
+        &self,
+        request: &Request,
+        deadline: Instant,
+    ) -> Result<Result<ByteVec, CellError>, String> {
         let (gateways, me) = (self.gateways.list(), &self.rpc.cluster().node().name);
         let (first, method) =
             (self.preferred.load(Relaxed), if request.is_management() { MANAGE } else { USE });
         let mut why = "their Raft group has no leader, or they are starting".to_owned();
         for at in (0..gateways.len()).map(|n| (first + n) % gateways.len()) {
             // A request would wait for the next connection, and its outcome would then be unknown.
-            if self.rpc.peer(&gateways[at]).is_ok_and(|peer| peer.is_down()) {
+            if self.has_failed_link(&gateways[at]) {
                 why = format!("the link to {} has failed", gateways[at]);
                 continue;
             }
@@ -284,18 +325,15 @@ impl Inner {
             };
             self.preferred.store(if matches!(reply, Ok(Some(_))) { at } else { at + 1 }, Relaxed);
             match reply {
-                Ok(Some(result)) => return result,
+                Ok(Some(result)) => return Ok(result),
                 Ok(None) => {}
                 Err(error) if error.outcome() == Outcome::NotDone => {
                     why = describe(&gateways[at], &error)
                 }
-                Err(error) => return Err(CellError::of(Outcome::Unknown, error)),
+                Err(error) => return Ok(Err(CellError::of(Outcome::Unknown, error))),
             }
         }
-        if self.gateway.strong_count() == 0 {
-            self.gateways.refresh(deadline - Instant::now()).await;
-        }
-        Err(CellError::Unavailable(format!("no gateway of {} is active: {why}", self.config.name)))
+        Err(why)
     }
 }
 

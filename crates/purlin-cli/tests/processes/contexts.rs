@@ -105,6 +105,21 @@ fn a_node_is_not_drained_before_it_has_noticed_that_it_is_cut_off() {
     assert!(cluster.sandbox.expect_exit(1, "drain n1").contains("n1 runs, but is cut off"));
 }
 
+#[test]
+fn a_command_goes_to_another_node_of_the_context_if_the_first_is_ready_but_lacks_a_link() {
+    let cluster = Cluster::start_with(Sandbox::new(), 3, &["--allow-chaos"]);
+    wait_for(&cluster, 2, "raft transfer main n2", 0, "");
+    wait_for(&cluster, 2, "shards create s --count 1", 0, "");
+    let plan = "steady_state = { probes = 'members', tolerate = '9m' }\n\
+        [[fault]]\nkind = 'partition'\ntarget = 'n1'\npeers = 'n3'\nfor = '9m'";
+    fs::write(cluster.sandbox.path("cut.toml"), plan).unwrap();
+    let _experiment = cluster.sandbox.spawn("--node n2 chaos run cut.toml --force");
+    wait_for(&cluster, 1, "status", 0, "the link between n1 and n3");
+    // n1 reaches too few nodes for the new shards, and only n2 can name the cause.
+    let refusal = cluster.sandbox.expect_exit(1, "shards reshard s --count 2");
+    assert!(refusal.contains("repair the link between n1 and n3"), "{refusal}");
+}
+
 /// Runs `check` on a cluster whose node n1 is cut off.
 fn with_first_node_cut_off(check: impl FnOnce(&Cluster)) {
     let cluster = Cluster::start_with(Sandbox::new(), 3, &["--allow-chaos"]);

@@ -16,14 +16,15 @@ use super::Client;
 const PROBE_WITHIN: Duration = Duration::from_secs(5);
 /// It covers the readiness check of a node that has just started.
 const READY_WITHIN: Duration = Duration::from_secs(3);
-/// The refusals of a node that misses a majority, or has left. Other refusals may concern a request that is meant for that node.
-const NO_MAJORITY: [&str; 6] = [
+/// The refusals of a node that misses a majority or a gateway, or has left. Other refusals may concern a request that is meant for that node.
+const NO_MAJORITY: [&str; 7] = [
     "left",
     "no_leader",
     "no_quorum",
     "events_unavailable",
     "jobs_unavailable",
     "tables_unavailable",
+    "unavailable",
 ];
 
 impl Client {

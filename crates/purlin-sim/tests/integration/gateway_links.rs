@@ -128,6 +128,16 @@ fn a_write_is_not_done_while_its_node_has_no_link_to_the_only_gateway_that_works
 }
 
 #[test]
+fn a_node_has_an_error_only_if_its_failed_link_leads_to_the_active_gateway() {
+    let mut world = federation(&["a1", "a2", "a3", "a4"]);
+    ["a2", "a3"].into_iter().for_each(|host| block(&mut world, host, &["b1", "c1"]));
+    world.run_for(secs(10)).unwrap().partition(["a2"], ["a4"]).run_for(secs(10)).unwrap();
+    assert_eq!(alarms(&mut world, "a4"), "[]");
+    world.heal().run_for(secs(10)).unwrap().partition(["a1"], ["a4"]).run_for(secs(10)).unwrap();
+    assert!(alarms(&mut world, "a4").contains("a4 has no link to a1"));
+}
+
+#[test]
 fn another_gateway_takes_over_if_the_active_one_misses_a_cell_without_a_global_vote() {
     let mut world = federation(&["a1", "a2", "a3"]);
     world.start_cell("d", &["d1"], VOTERS, configure).unwrap().run_for(secs(15)).unwrap();
