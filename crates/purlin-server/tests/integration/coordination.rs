@@ -61,7 +61,7 @@ async fn a_removal_does_not_take_the_majority_of_a_group_that_no_program_has_ope
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_that_has_lost_its_link_to_the_leader_ends_its_watches() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = TestCluster::start_with_voters(3, 3, dir.path()).await;
+    let cluster = TestCluster::start_with_voters(4, 3, dir.path()).await;
     cluster.all_alive().await;
     let (leader, follower) = (cluster.node(0), cluster.node(1));
     let watch = eventually("the watch opens", async || {
@@ -73,6 +73,9 @@ async fn a_follower_that_has_lost_its_link_to_the_leader_ends_its_watches() {
     let (raft, within) = (cluster.node(2).raft().unwrap(), std::time::Duration::from_secs(1));
     let lead = async || raft.transfer("main", &leader.id().name, within).await.ok();
     eventually("n1 leads", lead).await;
+    // n3 has a failed link too, or n1 would transfer its leadership, and the watch could continue.
+    let to_spare = purlin::net::FaultRule::partition(cluster.node(3).id().name.clone());
+    cluster.node(2).transport().faults().add(to_spare).unwrap();
     follower.transport().faults().add(rule).unwrap();
     let watch = tokio::sync::Mutex::new(watch);
     eventually("the watch ends", async || {
@@ -84,6 +87,7 @@ async fn a_follower_that_has_lost_its_link_to_the_leader_ends_its_watches() {
     })
     .await;
     follower.transport().faults().clear();
+    cluster.node(2).transport().faults().clear();
     cluster.stop().await;
 }
 
