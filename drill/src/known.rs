@@ -81,7 +81,7 @@ pub const KNOWN: &[Known] = &[
             (Violation::CountedTwice, "booked orders"),
             (Violation::Outage, "has missed the positions"),
         ],
-        replay: ("0:packet-loss:616 2600:lose-majority:446", 108),
+        replay: ("0:packet-loss:616 2600:lose-majority:446", 1),
     },
     Known {
         fault: "The node that starts last replaces a subscription's query",
