@@ -6,6 +6,7 @@ use nix::sys::signal::Signal;
 
 use crate::{
     catalogue::wait_for,
+    removals::cut_link,
     support::{Background, Cluster, Sandbox, TIMEOUT, code_and_output},
 };
 
@@ -110,10 +111,7 @@ fn a_command_goes_to_another_node_of_the_context_if_the_first_is_ready_but_lacks
     let cluster = Cluster::start_with(Sandbox::new(), 3, &["--allow-chaos"]);
     wait_for(&cluster, 2, "raft transfer main n2", 0, "");
     wait_for(&cluster, 2, "shards create s --count 1", 0, "");
-    let plan = "steady_state = { probes = 'members', tolerate = '9m' }\n\
-        [[fault]]\nkind = 'partition'\ntarget = 'n1'\npeers = 'n3'\nfor = '9m'";
-    fs::write(cluster.sandbox.path("cut.toml"), plan).unwrap();
-    let _experiment = cluster.sandbox.spawn("--node n2 chaos run cut.toml --force");
+    let _experiment = cut_link(&cluster, ["n1", "n3"], "n2");
     wait_for(&cluster, 1, "status", 0, "the link between n1 and n3");
     // n1 reaches too few nodes for the new shards, and only n2 can name the cause.
     let refusal = cluster.sandbox.expect_exit(1, "shards reshard s --count 2");

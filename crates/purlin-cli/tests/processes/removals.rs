@@ -211,14 +211,25 @@ fn a_voter_leaves_main_only_without_a_conflicting_hold_and_waits_for_the_other_g
     assert!(members.contains("n3") && !members.contains("n2    yes"), "{members}");
 }
 
+/// Cuts the link between two nodes until the result is dropped. The node `third` runs the experiment.
+pub(crate) fn cut_link(
+    cluster: &Cluster,
+    [one, other]: [&str; 2],
+    third: &str,
+) -> impl Sized + use<> {
+    let plan = format!(
+        "steady_state = {{ probes = 'members', tolerate = '9m' }}\n\
+        [[fault]]\nkind = 'partition'\ntarget = '{one}'\npeers = '{other}'\nfor = '9m'"
+    );
+    fs::write(cluster.sandbox.path("cut.toml"), plan).unwrap();
+    cluster.sandbox.spawn(&format!("--node {third} chaos run cut.toml --force"))
+}
+
 /// Starts three nodes, makes n1 the leader of `main`, and cuts the link between n2 and n3 until the second value is dropped.
 fn with_unlinked_followers() -> (Cluster, impl Sized) {
     let cluster = Cluster::start_with(Sandbox::new(), 3, &["--allow-chaos"]);
     wait_for(&cluster, 1, "raft transfer main n1", 0, "");
-    let plan = "steady_state = { probes = 'members', tolerate = '9m' }\n\
-        [[fault]]\nkind = 'partition'\ntarget = 'n2'\npeers = 'n3'\nfor = '9m'";
-    fs::write(cluster.sandbox.path("cut.toml"), plan).unwrap();
-    let experiment = cluster.sandbox.spawn("--node n1 chaos run cut.toml --force");
+    let experiment = cut_link(&cluster, ["n2", "n3"], "n1");
     wait_for(&cluster, 2, "chaos show", 0, "(lease");
     (cluster, experiment)
 }
