@@ -123,6 +123,8 @@ pub(crate) struct Hub {
     /// Incremented to invalidate all cached routes.
     generation: AtomicU64,
     announcer: Mutex<Announcer>,
+    /// No other lock is taken while this one is held.
+    versions: Mutex<unsent::Versions>,
     /// Notified when announcements or allowances are due.
     pub(crate) announce: Arc<Notify>,
     /// Notified when a peer acknowledges an announcement or disconnects.
@@ -163,6 +165,7 @@ impl Hub {
             }),
             generation: AtomicU64::new(0),
             announcer: Mutex::new(Announcer::new(interest)),
+            versions: Mutex::default(),
             announce: Arc::default(),
             settled: Notify::new(),
             expected: OnceLock::new(),

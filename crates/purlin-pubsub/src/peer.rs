@@ -454,6 +454,11 @@ impl PeerLink {
         self.counts.in_transit_ticks.store(IN_TRANSIT_TICKS, Ordering::Relaxed);
     }
 
+    /// Records that a report of unsent messages waits for a connection, which may fail.
+    pub(crate) fn note_dial(&self) {
+        self.counts.in_transit_ticks.store(IN_TRANSIT_TICKS, Ordering::Relaxed);
+    }
+
     /// Whether a direct message or its gap may not have reached the peer.
     pub(crate) fn may_lack_messages(&self) -> bool {
         self.has_unsent_gaps() || self.counts.in_transit_ticks.load(Ordering::Relaxed) > 0

@@ -270,6 +270,11 @@ impl Plumtree {
         self.own().log.head() + self.skipped.as_ref().map_or(0, |(count, _)| *count) + 1
     }
 
+    /// The number of the newest entry of `origin` that this node has, or zero.
+    pub(crate) fn head(&self, origin: &NodeId) -> u64 {
+        self.streams.get(origin).map_or(0, |stream| stream.log.head())
+    }
+
     /// When this node may broadcast again without exceeding [`Config::send_rate`].
     pub(crate) fn ready_at(&self) -> Instant {
         self.own().budget.ready_at(self.config.send_rate)

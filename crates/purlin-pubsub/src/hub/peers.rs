@@ -225,6 +225,7 @@ impl Hub {
         // The tree repairs its own losses.
         let version = announcer.version();
         announcer.known(now, &self.node, version);
+        self.versions.lock().note(now, version);
         if self.relay.is_on() {
             // A peer that is still off has its snapshot now. Changes would keep its connection open.
             return announcer.retain_only(&self.node);

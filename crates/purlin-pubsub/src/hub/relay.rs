@@ -303,7 +303,7 @@ impl Outputs for Effects<'_> {
 
     fn deliver(&mut self, origin: &NodeId, entry: &Entry) {
         match self.tree {
-            Tree::Interest => self.hub.on_relayed_interest(self.now, origin, &entry.body),
+            Tree::Interest => self.hub.on_relayed_interest(self.now, origin, entry),
             Tree::Messages => self.hub.on_relayed(self.now, origin, entry),
         }
     }

@@ -6,12 +6,13 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use purlin_core::{Instant, NodeId};
+use purlin_core::{Incarnation, Instant, NodeId};
+use serde::{Deserialize, Serialize};
 
 use crate::{
     hub::{Hub, unsent::CARRIER},
     interest::{Announcer, InterestFrame, PeerInterest},
-    plumtree::Body,
+    plumtree::{Body, Entry},
     wire::Tree,
 };
 
@@ -38,6 +39,15 @@ struct Probe {
     timeout: Duration,
 }
 
+/// Follows each frame, where releases before 0.1.3 ignore it.
+#[derive(Debug, Serialize, Deserialize)]
+struct Trailer {
+    /// The wall time. An entry's age would omit the time in a stalled connection.
+    sent_ms: u64,
+    /// In a checkpoint, the result of [`Hub::predecessor`].
+    predecessor: Option<(u64, u64)>,
+}
+
 impl Hub {
     /// Makes the next flush produce a snapshot for the tree, if one is due.
     pub(super) fn plan_checkpoint(&self, announcer: &mut Announcer) {
@@ -55,13 +65,17 @@ impl Hub {
 
     /// Broadcasts a frame that the announcer addressed to the tree.
     pub(super) fn broadcast_interest(&self, frame: &InterestFrame) {
-        // The time follows the frame, where earlier releases ignore it. An entry's age would omit the time
-        // in a stalled connection.
-        let payload = postcard::to_extend(&self.clock.wall().as_millis(), frame.encode());
-        let payload = payload.expect("an integer always encodes").into();
-        let body = match frame {
-            InterestFrame::Snapshot { part: 0, .. } => Body::Checkpoint(payload),
-            _ => Body::Message { label: "".into(), payload },
+        let is_checkpoint = matches!(frame, InterestFrame::Snapshot { part: 0, .. });
+        let trailer = Trailer {
+            sent_ms: self.clock.wall().as_millis(),
+            predecessor: is_checkpoint.then(|| self.predecessor()).flatten(),
+        };
+        let payload = postcard::to_extend(&trailer, frame.encode());
+        let payload = payload.expect("integers always encode").into();
+        let body = if is_checkpoint {
+            Body::Checkpoint(payload)
+        } else {
+            Body::Message { label: "".into(), payload }
         };
         let bytes = self.step(Tree::Interest, |core, now, out| {
             core.broadcast(now, body, out);
@@ -73,18 +87,28 @@ impl Hub {
     }
 
     /// Applies the next entry of the interest of `origin`.
-    pub(super) fn on_relayed_interest(&self, now: Instant, origin: &NodeId, body: &Body) {
+    pub(super) fn on_relayed_interest(&self, now: Instant, origin: &NodeId, entry: &Entry) {
         // A loss is followed by the checkpoint that caused it.
-        let (Body::Checkpoint(payload) | Body::Message { payload, .. }) = body else { return };
+        let (Body::Checkpoint(payload) | Body::Message { payload, .. }) = &entry.body else {
+            return;
+        };
         let Some((frame, rest)) = InterestFrame::split(payload) else {
             self.totals.malformed.fetch_add(1, Ordering::Relaxed);
             return;
         };
         if frame == CARRIER {
-            return self.on_relayed_lacking(rest);
+            return self.on_relayed_summary(rest);
+        }
+        let trailer = postcard::from_bytes::<Trailer>(rest).ok();
+        if let Some((incarnation, age_ms)) = trailer.as_ref().and_then(|it| it.predecessor) {
+            let age = Duration::from_millis(age_ms).saturating_add(entry.age);
+            self.on_predecessor(origin, Incarnation(incarnation), age);
         }
         let mut tables = self.tables.write();
-        self.note_unsent_relayed(&mut tables, origin, &frame, postcard::from_bytes(rest).ok());
+        if trailer.is_none() {
+            tables.note_earlier_release(origin);
+        }
+        self.note_unsent_relayed(&mut tables, origin, &frame, trailer.map(|it| it.sent_ms));
         let was_relayed = tables.uses_relayed(origin);
         let empty = || PeerInterest::new(self.interest_limits());
         let update = tables.relayed.entry(origin.clone()).or_insert_with(empty).apply(now, frame);

@@ -8,15 +8,15 @@
 //! The report follows an acknowledgement of version 0 in one frame. Earlier releases ignore both parts.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
-use purlin_core::NodeId;
+use purlin_core::{Instant, NodeId};
 
 use crate::{
-    hub::{Hub, Tables},
+    hub::{Hub, Tables, predecessor},
     inbox::Inbox,
     interest::InterestFrame,
     pattern::Pattern,
@@ -36,6 +36,32 @@ pub(super) const CARRIER: InterestFrame = InterestFrame::Ack { version: 0 };
 
 /// The wall time in milliseconds of the last message for each topic or pattern.
 pub(super) type Unsent = BTreeMap<Arc<str>, u64>;
+
+/// The recent versions of this node's interest, and when each was announced.
+#[derive(Debug, Default)]
+pub(super) struct Versions {
+    recent: VecDeque<(Instant, u64)>,
+    overdue: u64,
+}
+
+impl Versions {
+    pub(super) fn note(&mut self, now: Instant, version: u64) {
+        let overdue = self.overdue(now);
+        // Version 1 is empty.
+        if version > self.recent.back().map_or(overdue, |it| it.1).max(1) {
+            self.recent.push_back((now, version));
+        }
+    }
+
+    /// Returns the last version that is late for a member that lacks it.
+    pub(super) fn overdue(&mut self, now: Instant) -> u64 {
+        while let Some(&(_, version)) = self.recent.front().filter(|it| it.0 + LATE_AFTER <= now) {
+            self.overdue = version;
+            self.recent.pop_front();
+        }
+        self.overdue
+    }
+}
 
 impl Hub {
     /// Notes the messages that `node` was not sent because `frame` had not arrived. Call it before the frame
@@ -113,6 +139,9 @@ impl Hub {
             };
             let mut unsent = Vec::from_iter(tables.unsent.remove(&node).unwrap_or_default());
             drop(tables);
+            if !link.port.is_up() {
+                link.note_dial();
+            }
             let now = self.clock.wall().as_millis();
             let parts = unsent.chunks(ENTRIES_MAX).take_while(|part| {
                 let ages = Vec::from_iter(
@@ -132,19 +161,14 @@ impl Hub {
     pub(super) fn on_unsent(&self, from: &NodeId, frame: &[u8]) {
         let report = postcard::take_from_bytes::<(InterestFrame, Vec<(&str, u64)>)>(frame);
         let Ok(((_, ages), rest)) = report else { return };
-        self.on_lacking(from, rest);
-        let now = self.clock.now();
+        self.on_summary(from, rest);
         for (text, age_ms) in ages {
-            let age = Duration::from_millis(age_ms).max(LATE_AFTER);
-            let notify = |inbox: &Arc<Inbox>| {
-                if now.saturating_since(inbox.subscribed_at) >= age {
-                    inbox.skip(1);
-                    self.totals.lost.fetch_add(1, Ordering::Relaxed);
-                }
-            };
-            if text == EVERY_SUBSCRIPTION || self.is_unreached_predecessor(from, text) {
-                self.registry.sorted().iter().for_each(|slot| slot.subscribers.for_each(notify));
-                self.tables.read().patterns.for_each(|subscribers| subscribers.for_each(notify));
+            let age = Duration::from_millis(age_ms);
+            let notify = |inbox: &Arc<Inbox>| self.report_unsent(inbox, age);
+            if let Some(predecessor) = predecessor::parse(text) {
+                self.on_predecessor(from, predecessor, age);
+            } else if text == EVERY_SUBSCRIPTION {
+                self.inboxes().iter().for_each(notify);
             } else if let Some(slot) = self.registry.get(text) {
                 slot.subscribers.for_each(notify);
             } else if let Ok(pattern) = Pattern::parse(text)
@@ -152,6 +176,14 @@ impl Hub {
             {
                 subscribers.for_each(notify);
             }
+        }
+    }
+
+    /// Gives `inbox` a gap if it had subscribed before a message of this `age`.
+    pub(super) fn report_unsent(&self, inbox: &Inbox, age: Duration) {
+        if self.clock.now().saturating_since(inbox.subscribed_at) >= age.max(LATE_AFTER) {
+            inbox.skip(1);
+            self.totals.lost.fetch_add(1, Ordering::Relaxed);
         }
     }
 }

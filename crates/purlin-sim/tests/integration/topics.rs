@@ -163,13 +163,12 @@ fn a_subscription_gets_a_gap_for_a_publisher_that_started_and_crashed_in_a_parti
 
 #[test]
 fn a_node_that_starts_in_a_partition_gets_a_gap_if_the_publisher_restarts_in_it() {
-    for (mut world, heals_after) in clusters().into_iter().zip([secs(0), secs(15)]) {
+    for mut world in clusters() {
         world.crash("a").isolate("a").restart("a").unwrap();
         let subscription = subscribe(&world, "x");
         publish(world.run_for(secs(5)).unwrap(), "x", secs(1));
         shut_down(&mut world);
-        world.restart("b").unwrap().run_for(heals_after).unwrap();
-        world.heal().run_for(secs(40)).unwrap();
+        world.restart("b").unwrap().heal().run_for(secs(40)).unwrap();
         assert_eq!(subscription.lagged(), 1);
     }
 }
@@ -196,6 +195,49 @@ fn a_publisher_that_drains_is_no_gap() {
         publish(world, "x", ms(0));
         world.on("b", async |node| drop(node.drain(None).await)).unwrap();
         world.run_for(secs(1)).unwrap().crash("b");
+    });
+    assert_eq!(gaps, [0, 0]);
+}
+
+#[test]
+fn a_subscription_that_begins_in_a_partition_gets_a_gap_if_the_publisher_leaves_in_it() {
+    for cut_off_for in [ms(0), secs(10)] {
+        for mut world in clusters() {
+            let subscription = subscribe(world.isolate("a").run_for(cut_off_for).unwrap(), "x");
+            publish(world.run_for(ms(1_100)).unwrap(), "x", ms(0));
+            shut_down(&mut world);
+            world.power_off("b").heal().run_for(secs(50)).unwrap();
+            assert_eq!(subscription.lagged(), 1, "after {cut_off_for:?}");
+        }
+    }
+}
+
+#[test]
+fn a_rolling_restart_of_a_large_overlay_is_no_gap() {
+    let names = Vec::from_iter((b'a'..=b'p').map(|it| char::from(it).to_string()));
+    let mut world = World::builder(1).overlay().build();
+    names.iter().for_each(|name| _ = world.start(name).unwrap());
+    world.run_for(secs(20)).unwrap();
+    let subscription = subscribe(&world, "x");
+    for (number, name) in names.iter().enumerate().skip(1) {
+        world.run_for(secs(2)).unwrap();
+        world.at(name, |node| node.pubsub().publish("other", "").unwrap()).unwrap();
+        if number % 2 == 0 {
+            world.on(name, async |node| node.shutdown().await).unwrap();
+        } else {
+            world.on(name, async |node| drop(node.drain(None).await)).unwrap();
+        }
+        world.run_for(ms(300)).unwrap().crash(name).restart(name).unwrap();
+    }
+    world.run_for(secs(20)).unwrap();
+    assert_eq!(subscription.lagged(), 0);
+}
+
+#[test]
+fn a_member_that_returns_after_the_others_have_forgotten_it_is_no_gap() {
+    let gaps = gaps_after(|world| {
+        shut_down(world);
+        world.run_for(secs(700)).unwrap();
     });
     assert_eq!(gaps, [0, 0]);
 }
