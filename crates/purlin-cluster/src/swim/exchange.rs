@@ -391,7 +391,7 @@ impl Swim {
                 // This node cannot dial a non-member, and with the overlay on no connection may
                 // exist. A datagram makes that node dial.
                 let addr = addr.filter(|_| self.neighbours.is_some() && !self.is_reachable(&to));
-                self.send_digest(&to, addr, out);
+                self.send_digest(&to, addr, &[], out);
             }
         }
         if self.due.sync > now {
@@ -404,16 +404,26 @@ impl Swim {
             None => self.random_members(1).pop(),
         };
         if let Some(to) = to.and_then(|to| self.members.get(&to)).map(|m| m.id.clone()) {
-            self.send_digest(&to, None, out);
+            // The digest omits the down members. The recipient corrects those that have left.
+            let is_down = |name: &&NodeName| self.members[*name].state == State::Down;
+            let down = self.suspect_or_down.iter().filter(is_down);
+            let down = down.filter_map(|name| self.update_about(name, UpdateKind::Status));
+            self.send_digest(&to, None, &Vec::from_iter(down), out);
         }
     }
 
     /// Sends this node's digest as a datagram to `addr`, or else on the control channel.
-    fn send_digest(&mut self, to: &NodeId, addr: Option<SocketAddr>, out: &mut Vec<Output>) {
+    fn send_digest(
+        &mut self,
+        to: &NodeId,
+        addr: Option<SocketAddr>,
+        leading: &[Update],
+        out: &mut Vec<Output>,
+    ) {
         self.counters.syncs += 1;
         let path = if addr.is_some() { Path::Datagram } else { Path::Control };
         let message = Message::SyncDigest { digest: self.digest() };
-        let bytes = self.compose(path, &message, &[]);
+        let bytes = self.compose(path, &message, leading);
         self.dispatch(to.clone(), addr, path, bytes, out);
     }
 

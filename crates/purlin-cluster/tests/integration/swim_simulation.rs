@@ -217,6 +217,20 @@ fn a_member_that_left_stays_left_in_every_view() {
 }
 
 #[test]
+fn a_node_that_was_cut_off_learns_that_a_down_member_has_left() {
+    sweep(24, |seed| {
+        let mut world = World::formed(seed, 3, lan());
+        world.partition(&[0], &[1, 2]);
+        world.run_for(ms(1_000));
+        world.input(2, Input::Leave);
+        world.run_for(ms(2_000 + seed * 200));
+        world.crash(2);
+        world.heal();
+        world.until("n0 sees the leave", secs(45), |w| w.all_see(&[0], 2, State::Left));
+    });
+}
+
+#[test]
 fn a_restart_permanently_replaces_the_old_incarnation() {
     sweep(16, |seed| {
         let mut world = World::formed(seed, 5, lan());
