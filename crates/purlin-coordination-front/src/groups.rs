@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use purlin_api::raft::{RaftGroupReport, RaftGroupsReport, RaftNodeReport};
-use purlin_cluster::{MemberCallError, view::Selector};
+use purlin_cluster::view::Selector;
 use purlin_consensus::{
     Raft,
     node::{LAG_MAX, Replica},
@@ -14,7 +14,7 @@ use purlin_coordination::{
 };
 use purlin_core::NodeName;
 use purlin_handler::ClusterHost;
-use purlin_net::rpc::{CallError, Method};
+use purlin_net::rpc::Method;
 
 /// The timeout for replies from other nodes.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -75,12 +75,9 @@ pub(crate) async fn survey(node: &ClusterHost, catalogue: &Catalogue) -> Survey 
     let mut survey = catalogue.survey().await;
     let earlier = Vec::from_iter(survey.without_method.iter().cloned());
     for (name, reply) in node.rpc().call_each(earlier, GROUPS, &(), REPLY_TIMEOUT).await {
-        let groups: Vec<RaftGroupReport> = match reply {
-            Ok(bytes) => serde_json::from_slice(&bytes).unwrap_or_default(),
-            // A node without the HTTP API never reports its groups.
-            Err(MemberCallError::Call(CallError::NoMethod(_))) => continue,
-            Err(_) => Vec::new(),
-        };
+        // A node without the HTTP API never reports its groups.
+        let Ok(bytes) = reply else { continue };
+        let groups: Vec<RaftGroupReport> = serde_json::from_slice(&bytes).unwrap_or_default();
         let replicas = groups.iter().map(|group| (group.name.clone(), replica(&name, group)));
         survey.replicas.insert(name.clone(), replicas.collect());
     }

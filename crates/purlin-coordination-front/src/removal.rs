@@ -13,11 +13,12 @@ use purlin_cluster::{View, swim::State};
 use purlin_consensus::{ManageError, Raft, node::Replica, placement};
 use purlin_coordination::{
     CoordinationCapability,
-    catalogue::{Catalogue, MAIN, Mark, Wanted},
+    catalogue::{Catalogue, MAIN, Majority, Mark, Wanted},
 };
 use purlin_core::{NodeName, Outcome};
 use purlin_handler::ClusterHost;
 use purlin_host::GroupMembers;
+use purlin_shards::ShardsCapability;
 use tokio::time::{Instant, sleep};
 
 use crate::{groups, liveness};
@@ -122,8 +123,8 @@ fn not_down(name: &NodeName) -> ManageError {
     ))
 }
 
-/// Explains why the running node `name` must stay, if a user's group needs a vote that the removal cannot move. That group
-/// is not open, or runs only on nodes without the HTTP API.
+/// Explains why the running node `name` must stay, if a group needs a vote that the removal cannot move. That group
+/// is not open, or is a user's and runs only on nodes without the HTTP API.
 async fn unmovable_vote(
     node: &ClusterHost,
     catalogue: &Catalogue,
@@ -132,9 +133,20 @@ async fn unmovable_vote(
     let (survey, movable) = tokio::join!(catalogue.complete_survey(), groups_of(node, name));
     survey.replicas.get(name)?;
     let mut groups = survey.majorities(&BTreeSet::new());
-    groups.retain(|it| it.group != MAIN && catalogue.owner(&it.group).is_none());
     groups.retain(|it| it.has_voter(name) && movable.iter().all(|other| other.name != it.group));
-    let group = groups.iter().find(|it| it.tolerates(&[name.clone()].into()).is_none())?;
+    groups.retain(|it| it.tolerates(&[name.clone()].into()).is_none());
+    for Majority { group, .. } in &groups {
+        if catalogue.owner(group) == Some(GroupMembers::Balancer)
+            && survey.replicas[name].get(group).is_some_and(|it| !it.is_open && !it.is_damaged)
+            && node.service::<ShardsCapability>().shards().has_group(group).await
+        {
+            return Some(format!(
+                "{name} has not opened its copy of group {group} yet: repeat the command"
+            ));
+        }
+    }
+    let group =
+        groups.iter().find(|it| it.group != MAIN && catalogue.owner(&it.group).is_none())?;
     Some(format!(
         "group {} would have no majority without {name}, and no node with the HTTP API has opened it: let your program \
          open it, or change its members; to give it up, stop {name} and run `purlin forget {name}`",

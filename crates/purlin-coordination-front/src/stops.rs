@@ -21,7 +21,9 @@ use purlin_coordination::{
 };
 use purlin_core::{Advice, NodeName, Outcome};
 use purlin_handler::{ClusterHost, Problem};
+use purlin_host::GroupMembers;
 use purlin_net::rpc::Method;
+use purlin_shards::ShardsCapability;
 
 use crate::{groups, problems::kv_problem};
 
@@ -149,7 +151,15 @@ async fn check_once(
         BTreeSet::from_iter(held(&marks, own.copied().filter(|_| is_new).unwrap_or(u64::MAX)));
     stopping.extend(others.iter().cloned());
     stopping.remove(name);
-    let why = groups.iter().find_map(|group| group.needs(name, &stopping));
+    let mut why = None;
+    for group in &groups {
+        if let Some(need) = group.needs(name, &stopping)
+            && !is_former_shard(node, catalogue, &survey, &group.group).await
+        {
+            why = Some(need);
+            break;
+        }
+    }
     let why = match why.or_else(|| survey.needs_silent(name)) {
         None => catalogue.global_need(name, &survey).await.or(other_need),
         why => why,
@@ -162,6 +172,18 @@ async fn check_once(
         );
     }
     Err(not_safe(name, &why))
+}
+
+/// Whether `group` is a shard that no node has opened and no store uses. A node that has missed its end keeps its log.
+async fn is_former_shard(
+    node: &ClusterHost,
+    catalogue: &Catalogue,
+    survey: &Survey,
+    group: &str,
+) -> bool {
+    catalogue.owner(group) == Some(GroupMembers::Balancer)
+        && survey.replicas.values().all(|it| it.get(group).is_none_or(|it| !it.is_open))
+        && !node.service::<ShardsCapability>().shards().has_group(group).await
 }
 
 /// Ends the hold of `name`. Returns whether it had one.

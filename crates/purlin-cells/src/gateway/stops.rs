@@ -68,7 +68,7 @@ impl Gateway {
     }
 
     /// Returns the federation's name for `node` of this cell, the global group, and the other voters that are
-    /// about to stop. `None` unless `node` is a voter.
+    /// about to stop. `None` unless `node` is a voter, and a gateway that replies has entries.
     async fn survey(&self, node: &NodeName) -> Option<(NodeName, Majority, BTreeSet<NodeName>)> {
         let (federation, mut own) = (self.federation().ok()?, self.reliable_replica());
         let (view, mut others) = (federation.rpc.cluster().view(), self.voters());
@@ -152,10 +152,22 @@ impl Gateway {
 impl GlobalGroup for Gateway {
     fn need<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Option<String>> {
         Box::pin(async move {
+            if self.federation().is_err() {
+                let me = self.group.node();
+                return Some(format!(
+                    "gateway {me} has not opened its log of group {GLOBAL}: wait, or see `purlin status`"
+                ));
+            }
             let links =
                 async { if node == self.group.node() { self.need_of_links().await } else { None } };
             let (survey, links) = tokio::join!(self.survey(node), links);
-            let Some((voter, global, stopping)) = survey else { return links };
+            let Some((voter, global, stopping)) = survey else {
+                let voter = gateway_name(&self.config.name, node.as_str()).ok();
+                let is_silent = node != self.group.node() && self.has_joined();
+                let voter = voter.filter(|it| is_silent && self.voters().contains(it));
+                let why = |it| format!("{it} may have the only copy of group {GLOBAL}");
+                return voter.map(why).or(links);
+            };
             // A voter that this gateway cannot reach may be what gives the other cells their majority.
             let is_unknown = node != self.group.node() && global.tolerates(&stopping).is_none();
             let unknown =

@@ -2,13 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use purlin_consensus::node::Replica;
+use purlin_consensus::{Raft, node::Replica};
 use purlin_core::NodeName;
 
 use super::Survey;
 
-/// The start of the names of Purlin's own groups, which a node opens at its start if it still uses them.
+/// The start of the names of Purlin's own groups.
 const BUILT_IN: &str = "purlin.";
+
+/// Whether an unopened log of `group` means that its node no longer uses it, as the jobs after a move to PostgreSQL.
+/// A node opens its shards some time after its start, and a user's program may open a group only on demand.
+fn may_be_unused(group: &str) -> bool {
+    group.starts_with(BUILT_IN) && !group.starts_with(Raft::PLACED_PREFIX)
+}
 
 /// The voters of one group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,7 +30,7 @@ pub struct Majority {
     failed_links: BTreeSet<[NodeName; 2]>,
     /// Whether any node runs the group. A user's program may open it only on demand.
     is_open: bool,
-    /// The nodes whose log has entries, and the voters that did not reply.
+    /// The nodes whose log has entries or is unopened, and the voters that did not reply.
     copies: BTreeSet<NodeName>,
     /// The voters that reply, but whose log is of no use to the group.
     impaired: BTreeSet<NodeName>,
@@ -51,7 +57,7 @@ fn failed_links(replicas: &BTreeMap<&NodeName, &Replica>) -> BTreeSet<[NodeName;
 }
 
 impl Survey {
-    /// Lists the open groups. A user's group is also listed while it only has unopened logs.
+    /// Lists the open groups. A shard or a user's group is also listed while it only has unopened logs.
     /// The nodes in `assumed` cannot report their logs, and count as working voters.
     #[must_use]
     pub fn majorities(&self, assumed: &BTreeSet<NodeName>) -> Vec<Majority> {
@@ -78,7 +84,7 @@ impl Survey {
                 (None, Some(record)) if is_open => {
                     vec![record.voters.keys().map(|node| (node.clone(), false)).collect()]
                 }
-                (None, Some(record)) if !replicas.is_empty() && !group.starts_with(BUILT_IN) => {
+                (None, Some(record)) if !replicas.is_empty() && !may_be_unused(group) => {
                     let counts = |(node, log): (&NodeName, &u64)| {
                         let has_log =
                             replicas.get(node).is_some_and(|it| it.log == *log && !it.is_damaged);
@@ -90,7 +96,7 @@ impl Survey {
             };
             let copies = replicas
                 .iter()
-                .filter(|(_, it)| (it.last.is_some() || !is_open) && !it.is_excluded);
+                .filter(|(_, it)| (it.last.is_some() || !it.is_open) && !it.is_excluded);
             let silent = voters
                 .iter()
                 .flatten()

@@ -222,6 +222,24 @@ fn a_stop_must_leave_a_majority_of_the_logs_of_an_unopened_group() {
 }
 
 #[test]
+fn an_unopened_log_is_needed_also_after_another_node_has_opened_its_group() {
+    for opened in [blank(), voter(1, 9)] {
+        let survey = survey(vec![(1, opened), unopened(2), unopened(3)]);
+        assert!(needs(&survey, 2, &[]).unwrap().contains("n2 has a copy"));
+    }
+}
+
+#[test]
+fn a_node_is_needed_before_it_has_opened_the_only_copy_of_a_shard() {
+    for (group, is_needed) in [("purlin.shard.x", true), ("purlin.work", false)] {
+        let mut survey = Survey::default();
+        survey.records.insert(group.to_owned(), Record::decode("1 0 0 0 n4=4").unwrap());
+        survey.replicas.insert(node(4), [(group.to_owned(), unopened(4).1)].into());
+        assert_eq!(needs(&survey, 4, &[]).is_some(), is_needed, "{group}");
+    }
+}
+
+#[test]
 fn an_unopened_log_that_was_repaired_does_not_count_for_a_stop() {
     let repaired = (1, Replica { is_damaged: true, ..unopened(1).1 });
     assert!(needs(&survey(vec![repaired, unopened(2), unopened(3)]), 2, &[]).is_some());

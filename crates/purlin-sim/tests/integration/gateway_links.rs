@@ -219,3 +219,12 @@ fn the_only_global_voter_that_a_cell_reaches_may_neither_stop_nor_lose_its_vote(
         assert!(why.contains("the cell d would reach no voter"), "{why}");
     }
 }
+
+#[test]
+fn a_global_voter_is_needed_while_it_opens_its_log() {
+    let mut world = federation(&["a1"]);
+    world.crash("c1").crash("b1").slow_disk("b1", ms(200)).restart("b1").unwrap();
+    assert!(world.at("b1", |node| node.host().wan().get().is_none()).unwrap());
+    let why = need(&mut world, "b1").unwrap();
+    assert!(why.contains("has not opened its log"), "{why}");
+}
