@@ -191,7 +191,7 @@ impl Link {
         let connections = (self.channel != ChannelId::CONTROL).then(|| peer.stats());
         let own = connections.iter().flatten().filter(|it| it.channel == self.channel);
         let options = CallOptions {
-            within: within + sending_time(own.map(|it| it.backlog_bytes).sum()),
+            within: within + sending_time(peer, own.map(|it| it.backlog_bytes).sum()),
             trace: None,
             // One key per group keeps its messages in order without blocking other groups.
             key: PartitionKey(self.group),
@@ -229,7 +229,7 @@ impl Link {
                 Payload::Normal(command) => command.0.len() as u64,
                 Payload::Blank | Payload::Membership(_) => 0,
             });
-            self.call_peer(&peer, APPEND, within + sending_time(bytes.sum()), write)
+            self.call_peer(&peer, APPEND, within + sending_time(&peer, bytes.sum()), write)
         });
         match call {
             Ok(call) => Either::Right(call.map(move |reply| {
@@ -248,8 +248,12 @@ impl Link {
 ///
 /// A timeout must cover a request and those that wait before it. A request that times out is still sent, so its
 /// repetition would wait even longer, and the member would never catch up.
-fn sending_time(bytes: u64) -> Duration {
-    Duration::from_millis(bytes * 1_000 / BYTES_PER_SECOND_MIN)
+fn sending_time(peer: &Peer, bytes: u64) -> Duration {
+    // Releases before 0.1.3 drop a reply if their connection is full, so a longer wait would stall the group.
+    match peer.supports(Capabilities::RECOVERIES) {
+        true => Duration::from_millis(bytes * 1_000 / BYTES_PER_SECOND_MIN),
+        false => Duration::ZERO,
+    }
 }
 
 /// Starts a call, on the bulk channel if it is too large for that of `options`.
