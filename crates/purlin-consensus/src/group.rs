@@ -22,7 +22,7 @@ use std::{
     marker::PhantomData,
     ops::Deref,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, AtomicUsize},
     },
     time::Duration,
@@ -41,6 +41,7 @@ use crate::{
     error::{CommandError, ReadError},
     hosted::{ClientSession, Hosted, Response},
     machine::Machine,
+    node::Registrar,
 };
 
 pub use crate::engine::Role;
@@ -160,6 +161,7 @@ pub(crate) struct GroupState {
     pub(crate) leader_cannot_commit: AtomicBool,
     /// Whether this node's configuration lets it only use the group.
     pub(crate) declines_vote: AtomicBool,
+    pub(crate) registrar: Arc<OnceLock<Box<dyn Registrar>>>,
     recoveries: Recoveries,
     unaffected: Mutex<Option<recoveries::Unaffected>>,
 }
@@ -198,6 +200,7 @@ impl GroupState {
             is_listed: false.into(),
             leader_cannot_commit: false.into(),
             declines_vote: false.into(),
+            registrar: Arc::default(),
             recoveries,
             unaffected: Mutex::new(None),
         }

@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, OnceLock},
+    sync::Arc,
     time::Duration,
 };
 
@@ -24,7 +24,6 @@ use crate::{
     hosted::{OUTBOX_COUNT_MAX, Request, Response, tick_delay},
     machine::{Effect, EffectKey, LogTime, NodeStatus, Process, ProcessExit},
     message_sink::MessageSink,
-    node::Registrar,
     preference,
 };
 
@@ -81,7 +80,6 @@ pub(crate) struct TaskDependencies {
     /// Held while a group transfers leadership to a preferred zone, so that groups move one at a
     /// time.
     pub(crate) transfer_lock: Arc<tokio::sync::Mutex<()>>,
-    pub(crate) registrar: Arc<OnceLock<Box<dyn Registrar>>>,
 }
 
 /// Receives process exits. The channel is bounded by the number of processes a machine may monitor.
@@ -394,7 +392,7 @@ impl Task {
             while let Some(successor) =
                 preference::preferred_leader(id, zones, own, eligible.iter().copied())
             {
-                if let Some(registrar) = self.dependencies.registrar.get()
+                if let Some(registrar) = self.group_state.registrar.get()
                     && let Some(why) = registrar
                         .leader_refusal(&self.group_state.name, &status.voters, successor)
                         .await

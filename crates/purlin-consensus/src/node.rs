@@ -386,7 +386,7 @@ impl Raft {
         };
         let (rpc, disk_space) = (self.0.rpc.clone(), log.health());
         let founders = (!joins && is_voter).then(|| voters.clone());
-        let group_state = GroupState::new(
+        let mut group_state = GroupState::new(
             name.to_owned(),
             id,
             self.0.recoveries.clone(),
@@ -395,6 +395,7 @@ impl Raft {
             disk_space,
             engine.clone(),
         );
+        group_state.registrar = Arc::clone(&self.0.registrar);
         let group_state = Arc::new(group_state);
         let running =
             OpenGroup { kind, group_state: Arc::clone(&group_state), founders, tasks: None };
@@ -413,7 +414,6 @@ impl Raft {
                 supported: running.kind.supported,
                 leader_zones: Arc::clone(&self.0.leader_zones),
                 transfer_lock: Arc::clone(&self.0.transfer_lock),
-                registrar: Arc::clone(&self.0.registrar),
             };
             let Timing { election_min, election_max, .. } = self.0.config.timing;
             let backoff =

@@ -27,7 +27,7 @@ pub(super) async fn remove_member(engine: &Engine, name: &NodeName) -> ManageRep
                 "{name} is the only voter of this group: end it instead"
             ));
         }
-        match engine.change(&voters, &learners, Some(&before)).await {
+        match engine.change(&voters, &learners, Some(&before), std::future::ready(None)).await {
             // The former members would undo the other change.
             Err(ChangeError::Refused(why)) if why == Raft::MEMBERS_CHANGED => {}
             changed => return changed.into(),

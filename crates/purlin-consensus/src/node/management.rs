@@ -182,7 +182,12 @@ pub(super) async fn execute(
                         }
                     }
                 }
-                engine.change(voters, learners, replaces.as_ref()).await.into()
+                // A learner can get a hold while it copies, because no group needs it yet.
+                let refusal = async {
+                    let (registrar, name) = (group_state.registrar.get()?, &group_state.name);
+                    registrar.voters_refusal(name, voters, Some(&now.voters), within).await
+                };
+                engine.change(voters, learners, replaces.as_ref(), refusal).await.into()
             }
             ManageRequest::Readmit { name, log } => engine.readmit(name, *log).await.into(),
             ManageRequest::Transfer { to } => transfer_leadership(engine, to).await,

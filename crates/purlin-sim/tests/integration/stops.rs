@@ -2,7 +2,7 @@
 //!
 //! These tests need the links and the disks of several complete nodes.
 
-use purlin::{Node, replica::ReplicaSets};
+use purlin::{Node, coordination::catalogue::Mark, replica::ReplicaSets};
 use purlin_sim::{World, ms, secs};
 
 use crate::catalogue::{catalogue, cluster, names, with_spares};
@@ -193,4 +193,28 @@ fn a_wiped_seed_without_raft_is_ready_only_when_it_has_the_replicated_data() {
     world.lose_disk("a").restart("a").unwrap();
     assert!((0..100).any(|_| is_ready(&mut world, "a")));
     assert_eq!(world.at("a", |node| node.crdt().status().keys), Some(1));
+}
+
+#[test]
+fn new_voters_get_no_votes_if_their_stops_were_reserved_while_they_copied() {
+    let mut world = with_spares(&["d", "e"]);
+    ["d", "e"].into_iter().for_each(|name| world.disk(name).limit_bandwidth(ms(500)));
+    let change = async |node: Node| {
+        for key in 0..16 {
+            node.kv().unwrap().put(&key.to_string(), vec![0; 256 << 10]).await.unwrap();
+        }
+        let (raft, voters, none) = (node.raft().unwrap(), names("c d e"), names(""));
+        let hold = async {
+            while raft.status_of("main").unwrap().learners.is_empty() {
+                tokio::time::sleep(ms(10)).await;
+            }
+            for name in names("d e") {
+                catalogue(&node).mark(&name, Mark::Stop, secs(600)).await.unwrap();
+            }
+        };
+        let hold = tokio::time::timeout(secs(30), hold);
+        tokio::join!(raft.set_members("main", &voters, &none, secs(30)), hold).0
+    };
+    let refusal = world.on("a", change).unwrap().unwrap_err().to_string();
+    assert!(refusal.contains("a hold has reserved the stop of d, e"), "{refusal}");
 }
