@@ -21,7 +21,7 @@ use tonic::Streaming;
 use crate::{
     Etcd,
     connection::{ERROR_PREFIX, RETRY_DELAY},
-    wire::{Event, WatchCreateRequest, WatchRequest, WatchResponse, revision, text},
+    wire::{Event, RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse, revision, text},
 };
 
 /// A watch's position across connections. Drops duplicate events and joins fragmented revisions.
@@ -80,6 +80,10 @@ pub(crate) struct EventStream {
     open: Option<(u64, Streaming<WatchResponse>)>,
     /// Whether etcd cancelled the previous watch request.
     was_refused: bool,
+    /// The greatest revision at which etcd has accepted the watch or sent a response.
+    newest: u64,
+    /// Whether the last member that accepted the watch was before `newest`.
+    may_be_restored: bool,
 }
 
 impl fmt::Debug for EventStream {
@@ -95,12 +99,41 @@ impl EventStream {
     /// Watches the keys from `key` up to `range_end`, or only `key` if `range_end` is empty.
     pub(crate) fn new(etcd: &Etcd, key: Bytes, range_end: Bytes, after: u64) -> Self {
         let progress = Progress { after, ..Progress::default() };
-        Self { etcd: etcd.clone(), key, range_end, progress, open: None, was_refused: false }
+        Self {
+            etcd: etcd.clone(),
+            key,
+            range_end,
+            progress,
+            open: None,
+            was_refused: false,
+            newest: 0,
+            may_be_restored: false,
+        }
+    }
+
+    /// Fails if etcd has lost revisions that this watch has seen. It would silently wait for a future one.
+    async fn check_revision(&mut self) -> Result<(), Compacted> {
+        // The read is linearizable, because the member may only be behind.
+        let read = RangeRequest { key: self.key.clone(), keys_only: true, ..Default::default() };
+        match self.etcd.range(read).await.map(|reply| revision(reply.header.as_ref())) {
+            Ok(current) if current < self.newest => return Err(Compacted { compacted: current }),
+            Ok(_) => {}
+            Err(error) => {
+                tracing::debug!(%error, "cannot read the revision of etcd; resuming the watch again");
+                self.open = None;
+                sleep(RETRY_DELAY).await;
+            }
+        }
+        self.may_be_restored = false;
+        Ok(())
     }
 
     /// Returns the events of one or more complete revisions. Cancel safe.
     pub(crate) async fn next(&mut self) -> Result<Vec<Event>, KvError> {
         loop {
+            if self.may_be_restored {
+                self.check_revision().await?;
+            }
             let (link, replies) = match &mut self.open {
                 Some(open) => open,
                 None => {
@@ -141,6 +174,9 @@ impl EventStream {
                 }
                 Ok(Some(reply)) => {
                     self.was_refused = false;
+                    let current = revision(reply.header.as_ref());
+                    self.may_be_restored = reply.created && current < self.newest;
+                    self.newest = self.newest.max(current);
                     let events = self.progress.on_response(reply);
                     if !events.is_empty() {
                         return Ok(events);

@@ -62,6 +62,23 @@ async fn client_state_survives_an_etcd_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_fails_if_etcd_returns_with_an_earlier_revision() {
+    if !server::is_installed() {
+        return;
+    }
+    let mut server = Server::start().await;
+    let client = server.client().within(TIMEOUT);
+    let mut watch = client.watch("a/", None).await.unwrap();
+    client.put("a/x", "lost").await.unwrap();
+    in_time(watch.next()).await.unwrap();
+    server.kill();
+    server.wipe();
+    server.restart();
+    let next = in_time(watch.next()).await;
+    assert!(matches!(next, Err(KvError::Compacted(_))), "{next:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lock_survives_the_loss_of_any_etcd_member() {
     if !server::is_installed() {
         return;

@@ -139,6 +139,11 @@ impl Server {
         self.child.wait().unwrap();
     }
 
+    /// Deletes the data of a killed server, as the restore of a backup from before its first write would.
+    pub(crate) fn wipe(&self) {
+        std::fs::remove_dir_all(self.dir.path().join("data")).unwrap();
+    }
+
     pub(crate) fn restart(&mut self) {
         self.child = run(self.dir.path(), &self.arguments);
     }
