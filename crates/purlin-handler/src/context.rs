@@ -2,9 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use axum::http::Extensions;
+use axum::http::{Extensions, StatusCode};
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
-use purlin_core::WallTime;
+use purlin_core::{Advice, Outcome, WallTime};
 use purlin_endpoint::Declaration;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -19,6 +20,8 @@ use crate::{
 
 /// How long the store of a stream has to reply while the node misses members. It covers several elections.
 const READ_WITHIN: Duration = Duration::from_secs(2);
+/// The same for a long poll, which must end within 5 s although its first check comes after up to 3.5 s.
+const POLL_READ_WITHIN: Duration = Duration::from_millis(1_400);
 
 /// The state of the handlers of Purlin's own fronts.
 #[derive(Debug, Clone)]
@@ -141,6 +144,8 @@ impl Context {
         waiting: impl Future<Output = T>,
         read: impl Fn() -> F,
     ) -> Result<Option<T>, Problem> {
+        let read =
+            || timeout(POLL_READ_WITHIN, read()).map(|it| it.unwrap_or_else(|_| Err(no_reply())));
         self.unless_cut_off(self.0.closing.run_until_cancelled(waiting), read).await
     }
 
@@ -186,6 +191,12 @@ impl Context {
             std::mem::take(&mut tokens.began).cancel();
         }
     }
+}
+
+fn no_reply() -> Problem {
+    let detail = "this node has lost contact with the store: repeat the request on another node";
+    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no_quorum", "The store does not reply", detail)
+        .with_outcome(Outcome::NotDone, &Advice::RetryElsewhere(None))
 }
 
 /// A request extension with what the extractors need.

@@ -216,6 +216,18 @@ fn a_node_without_a_majority_sends_the_waiters_of_a_lock_elsewhere() {
 }
 
 #[test]
+fn a_node_without_a_majority_ends_the_wait_for_a_job_before_its_read_times_out() {
+    let cluster = Cluster::start(3);
+    wait_for(&cluster, 1, "jobs enqueue remind --after 5h", 0, "");
+    let jobs = get_json(cluster.http_port, "/v1/jobs").unwrap();
+    let id = jobs["jobs"][0]["id"].to_string();
+    let path = format!("/v1/jobs/{}?wait_ms=300000", id.trim_matches('"'));
+    let mut waiter = reply_lines(&cluster, &path);
+    [2, 3].into_iter().for_each(|node| cluster.signal(node, Signal::SIGKILL));
+    assert!(waiter.any(|line| line.contains("this node has lost contact with the store")));
+}
+
+#[test]
 fn a_node_opens_its_recorded_groups_without_the_files_that_name_its_stores() {
     let mut cluster = filled(1);
     cluster.signal(1, Signal::SIGKILL);
