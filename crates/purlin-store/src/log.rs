@@ -193,6 +193,7 @@ impl Log {
             disk,
             dir: dir.to_owned(),
             segments: Mutex::new(segments),
+            unremoved: Mutex::default(),
             spare: Mutex::new(None),
             flushed: AtomicU64::new(last.0),
         });

@@ -75,6 +75,7 @@ struct State {
     unflushed_bytes: usize,
     fail_syncs: u32,
     fail_writes: u32,
+    fail_removals: u32,
     faults: DiskFaults,
     changes: u64,
     steps: BTreeMap<Step, StepCount>,
@@ -150,6 +151,7 @@ impl FaultyDisk {
             unflushed_bytes: 0,
             fail_syncs: 0,
             fail_writes: 0,
+            fail_removals: 0,
             faults: DiskFaults::default(),
             changes: 0,
             steps: BTreeMap::new(),
@@ -192,6 +194,12 @@ impl FaultyDisk {
     /// The next `count` writes stop half-way, as on a disk that fills up.
     pub fn fail_writes(&self, count: u32) {
         self.shared.lock().fail_writes = count;
+    }
+
+    /// Makes the next `count` removals of files fail.
+    #[doc(hidden)]
+    pub fn fail_removals(&self, count: u32) {
+        self.shared.lock().fail_removals = count;
     }
 
     /// How many bytes the disk holds.
@@ -468,6 +476,10 @@ impl Disk for FaultyDisk {
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         let mut state = self.mounted_state()?;
+        if state.fail_removals > 0 {
+            state.fail_removals -= 1;
+            return Err(ErrorKind::PermissionDenied.into());
+        }
         state.files.remove(path).ok_or_else(|| missing(path))?;
         state.changes += 1;
         state.pending_names.push(NameChange::Removed(path.to_owned()));

@@ -1,6 +1,8 @@
 //! The state that a log's handles share with its writer.
 
 use std::{
+    collections::VecDeque,
+    io,
     path::PathBuf,
     sync::{
         Arc,
@@ -77,6 +79,8 @@ pub(super) struct Shared {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) dir: PathBuf,
     pub(super) segments: Mutex<Vec<Segment>>,
+    /// The obsolete segments that could not be removed yet, oldest first.
+    pub(super) unremoved: Mutex<VecDeque<PathBuf>>,
     pub(super) spare: Mutex<Option<Spare>>,
     /// The last flushed record. Its segment is never removed, because the next open requires it.
     pub(super) flushed: AtomicU64,
@@ -108,21 +112,29 @@ impl Shared {
     }
 
     pub(super) fn remove_obsolete_segments(&self, keep_from: Lsn) -> usize {
-        let mut obsolete = Vec::new();
+        if !self.has_obsolete_segment(keep_from) {
+            return 0;
+        }
+        let (mut unremoved, mut count) = (self.unremoved.lock(), 0);
         {
             let mut segments = self.segments.lock();
             while self.is_first_obsolete(&segments, keep_from) {
-                obsolete.push(segments.remove(0));
+                unremoved.push_back(segments.remove(0).path);
+                count += 1;
             }
         }
-        for oldest in &obsolete {
-            if let Err(error) = self.disk.remove(&oldest.path)
-                && !Closed::is(&error)
-            {
-                tracing::warn!(path = %oldest.path.display(), %error, "cannot remove a segment");
+        while let Some(oldest) = unremoved.front() {
+            match self.disk.remove(oldest) {
+                Err(error) if Closed::is(&error) => break,
+                // The later ones stay too, because the next open would take a hole for damage.
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    tracing::warn!(path = %oldest.display(), %error, "cannot remove a segment");
+                    break;
+                }
+                Ok(()) | Err(_) => self.disk.reached(Step::SegmentRemoved),
             }
-            self.disk.reached(Step::SegmentRemoved);
+            unremoved.pop_front();
         }
-        obsolete.len()
+        count
     }
 }

@@ -266,6 +266,20 @@ async fn obsolete_segments_are_removed() {
     assert_eq!(records.last_key_value().unwrap().0, &Lsn(51));
 }
 
+#[tokio::test]
+async fn a_segment_that_cannot_be_removed_leaves_no_hole() {
+    let disk = FaultyDisk::new(1);
+    let (log, ..) = open(&disk).unwrap();
+    for n in 1..=50 {
+        log.append(vec![n; 60]).await.unwrap();
+    }
+    disk.fail_removals(1);
+    log.forget_before(Lsn(40));
+    log.append(vec![51]).await.unwrap();
+    drop(log);
+    assert_eq!(open(&disk).unwrap().2.len(), 51);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn records_of_concurrent_writers_are_recovered_from_a_real_disk() {
     let dir = tempfile::tempdir().unwrap();
