@@ -27,6 +27,7 @@ A revocation cannot be undone. To use the name again, run `purlin cert issue` af
 
 Examples:
   purlin cert revoke n3 --ca ca
+  purlin cert revoke eu--n3 --ca cells-ca    # n3 as a gateway of the cell eu
   purlin cert revoke --cert old/node.pem --ca ca
   purlin cert show ca/crl.pem")]
 pub(crate) struct RevokeArgs {
@@ -67,7 +68,12 @@ pub(super) fn run(args: &RevokeArgs, output: &mut Output) -> CommandResult {
     output.line(&format!("wrote {}", path.display()))?;
     print(&lists, output)?;
     output.note("Copy it beside tls.ca on any one node, which passes it to all others.");
-    output.note("For a gateway of a cell, copy it beside cells.ca on any other gateway.");
+    match args.names.first().filter(|_| !args.names.iter().any(|name| name.contains("--"))) {
+        Some(name) => output.note(&format!(
+            "This revokes no gateway of a cell: for that, revoke CELL--{name} with the federation's authority."
+        )),
+        None => output.note("For a gateway of a cell, copy it beside cells.ca on any other gateway."),
+    }
     output.note("The revoked node still has the gossip key: if it was stolen, replace that too.");
     Ok(())
 }
