@@ -68,10 +68,10 @@ pub(crate) mod wire;
 mod tests;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt, io,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -276,6 +276,8 @@ struct Inner {
     /// While the log has uncommitted entries: the commit index, and when `observe_commits` first saw it.
     commit_wait: Mutex<Option<(Option<u64>, Instant)>>,
     snapshot_bytes_sent: Arc<AtomicU64>,
+    /// The results of [`Engine::announce_voters`].
+    next_voters: Mutex<Vec<Weak<BTreeSet<NodeName>>>>,
     /// Set when a leader reports that this node is not a member. Cleared by the next append.
     is_removed: AtomicBool,
     /// Whether the last leader that reported its logs was of another founding of the group.
@@ -431,6 +433,7 @@ impl Engine {
             snapshot_write_failure: Mutex::new(None),
             commit_wait: Mutex::new(None),
             snapshot_bytes_sent,
+            next_voters: Mutex::default(),
             is_removed: AtomicBool::new(false),
             is_foreign: AtomicBool::new(false),
             replaced: Notify::new(),

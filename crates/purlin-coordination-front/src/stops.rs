@@ -22,13 +22,9 @@ use purlin_coordination::{
 use purlin_core::{Advice, NodeName, Outcome};
 use purlin_handler::{ClusterHost, Problem};
 use purlin_host::GroupMembers;
-use purlin_net::rpc::Method;
 use purlin_shards::ShardsCapability;
 
 use crate::{groups, problems::kv_problem};
-
-/// Asks whether a node is draining or about to. Older releases reject it.
-const WILL_DRAIN: Method<(), bool> = Method::new("purlin.will_drain");
 
 /// The timeout for replies from other nodes.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -49,13 +45,13 @@ impl Drop for DrainIntent<'_> {
 }
 
 impl DrainGuard {
-    /// Registers the RPC handler that reports this node's intent to other nodes.
+    /// Registers the RPC handler that reports this node's intent to other nodes, unless its catalogue has.
     #[must_use]
     pub fn start(node: &ClusterHost) -> Self {
         let catalogue = node.service::<CoordinationCapability>().catalogue();
         let guard = Self(catalogue.map(|it| Arc::clone(it.drain_intents())).unwrap_or_default());
         let (intents, progress) = (Arc::clone(&guard.0), node.cluster().drain_progress());
-        let served = node.rpc().serve(WILL_DRAIN, move |_, ()| {
+        let served = node.rpc().serve(Catalogue::WILL_DRAIN, move |_, ()| {
             let will_drain =
                 intents.load(Ordering::SeqCst) > 0 || progress.borrow().phase != Phase::Serving;
             std::future::ready(Ok(will_drain))
@@ -230,7 +226,7 @@ async fn survey(
     let (all, view) = (Selector::all(), node.cluster().view());
     let (mut survey, intents) = tokio::join!(
         groups::survey(node, catalogue),
-        node.rpc().multi_call(&all, WILL_DRAIN, &(), REPLY_TIMEOUT)
+        node.rpc().multi_call(&all, Catalogue::WILL_DRAIN, &(), REPLY_TIMEOUT)
     );
     catalogue.test_links(&mut survey, name).await;
     let intents =

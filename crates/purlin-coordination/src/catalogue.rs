@@ -219,6 +219,7 @@ impl Catalogue {
         raft.set_registrar(Box::new(founding::Hooks(Arc::downgrade(&catalogue.0))));
         catalogue.serve_surveys()?;
         catalogue.serve_global()?;
+        catalogue.serve_drains()?;
         catalogue.serve_halts()?;
         catalogue.serve_links()?;
         catalogue.serve_fitness()?;

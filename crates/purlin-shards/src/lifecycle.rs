@@ -7,14 +7,13 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
 use purlin_consensus::ManageError;
-use purlin_coordination::catalogue::plan::HostState;
 use purlin_core::NodeName;
 use tokio::time::{Instant, sleep};
 
 use crate::{
     Kind, ShardError,
     balancer::list,
-    layout::{Generation, Layout, StoreId},
+    layout::{Generation, Layout, Names, StoreId},
     shards::Inner,
     survey::blocks_founding,
 };
@@ -92,10 +91,10 @@ impl Inner {
     }
 
     /// Waits until each group of `next` has a leader. A group forms only with all of its voters, so the
-    /// shards are placed again if one is lost.
+    /// shards are placed again if one is lost, or if a shard needs a node that is about to stop.
     async fn form(self: &Arc<Self>, layout: &Layout, next: &Generation) -> Result<(), ShardError> {
         let directory = self.directory();
-        let survey = self.survey(&directory.table).await;
+        let mut survey = self.survey(&directory.table).await;
         let confirm =
             |name: String| async move { self.raft.confirm_majority(&name, REQUEST_WITHIN).await };
         let mut confirmed =
@@ -104,11 +103,24 @@ impl Inner {
         while failure.is_none()
             && let Some(result) = confirmed.next().await
         {
-            failure = result.err();
+            failure = result.err().map(|error| error.to_string());
+        }
+        if failure.is_none() {
+            // A later hold or drain sees the groups. An earlier one may have followed their placement.
+            let voters = next.shards.iter().flat_map(|shard| shard.voters.clone()).collect();
+            let mut stopping = self.catalogue.draining(&voters, REQUEST_WITHIN).await;
+            stopping.extend(self.catalogue.marks().await?.into_keys().map(|(node, _)| node));
+            survey.avoid(&stopping);
+            let lacks_majority = |voters: &Names| {
+                voters.iter().filter(|it| survey.is_available(it)).count() * 2 <= voters.len()
+            };
+            let mut all = next.shards.iter().map(|shard| &shard.voters);
+            failure = all
+                .any(|voters| !voters.is_disjoint(&stopping) && lacks_majority(voters))
+                .then(|| "a shard needs a node that is about to stop".to_owned());
         }
         let mut missing: Vec<_> = next.shards.iter().flat_map(|shard| &shard.voters).collect();
-        missing
-            .retain(|it| survey.hosts.get(*it).is_none_or(|it| it.state != HostState::Available));
+        missing.retain(|it| !survey.is_available(it));
         let links = match failure {
             Some(_) => self.catalogue.failed_links().await,
             None => BTreeSet::new(),
@@ -125,9 +137,7 @@ impl Inner {
         );
         let voters = match failure {
             None => None,
-            Some(error) if missing.is_empty() => {
-                return Err(ShardError::Unavailable(error.to_string()));
-            }
+            Some(why) if missing.is_empty() => return Err(ShardError::Unavailable(why)),
             Some(_) => Some(others.await.ok_or_else(|| {
                 ShardError::Unavailable(format!("its shards wait for {}", list(missing)))
             })?),

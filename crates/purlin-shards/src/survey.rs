@@ -200,12 +200,9 @@ impl Inner {
                 host.state = HostState::Resting;
             }
         }
-        for (node, _) in marks.keys() {
-            if let Some(host) = hosts.get_mut(node).filter(|it| it.state == HostState::Available) {
-                host.state = HostState::Resting;
-            }
-        }
-        Survey { hosts, shards, rebuilding }
+        let mut survey = Survey { hosts, shards, rebuilding };
+        survey.avoid(&marks.into_keys().map(|(node, _)| node).collect());
+        survey
     }
 
     /// Asks for the sizes of all shards, and for the space of the nodes that could take one.
@@ -301,6 +298,21 @@ impl Known {
 }
 
 impl Survey {
+    /// Gives `nodes` no further replicas.
+    pub(crate) fn avoid(&mut self, nodes: &Names) {
+        for node in nodes {
+            if let Some(host) =
+                self.hosts.get_mut(node).filter(|it| it.state == HostState::Available)
+            {
+                host.state = HostState::Resting;
+            }
+        }
+    }
+
+    pub(crate) fn is_available(&self, node: &NodeName) -> bool {
+        self.hosts.get(node).is_some_and(|it| it.state == HostState::Available)
+    }
+
     /// Returns the size of the keys and values of a store.
     pub(crate) fn bytes_of(&self, table: &Table, id: &StoreId) -> u64 {
         let own = table.shards().into_iter().filter(|it| it.layout.id == *id);

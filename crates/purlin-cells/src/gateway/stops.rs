@@ -68,13 +68,13 @@ impl Gateway {
     }
 
     /// Returns the federation's name for `node` of this cell, the global group, and the other voters that are
-    /// about to stop. `None` unless `node` is a voter, and a gateway that replies has entries.
+    /// about to stop. `None` unless `node` votes or is about to, and a gateway that replies has entries.
     async fn survey(&self, node: &NodeName) -> Option<(NodeName, Majority, BTreeSet<NodeName>)> {
         let (federation, mut own) = (self.federation().ok()?, self.reliable_replica());
         let (view, mut others) = (federation.rpc.cluster().view(), self.voters());
         let (me, voter) =
             (view.me.name.clone(), gateway_name(&self.config.name, node.as_str()).ok()?);
-        others.contains(&voter).then_some(())?;
+        let is_voter = others.contains(&voter);
         others.retain(|it| *it != me && view.get(it).is_some_and(|it| it.is_reachable()));
         let (mut survey, mut earlier, mut stopping) =
             (Survey::default(), BTreeSet::new(), BTreeSet::new());
@@ -105,7 +105,8 @@ impl Gateway {
         }
         stopping.remove(&voter);
         add(me, own);
-        Some((voter, survey.majorities(&earlier).pop()?, stopping))
+        let global = survey.majorities(&earlier).pop()?;
+        (is_voter || global.has_next_voter(&voter)).then_some((voter, global, stopping))
     }
 
     /// Whether the global group has no majority of intact logs.
@@ -137,7 +138,7 @@ impl Gateway {
     #[purlin_macros::compiled_once]
     pub(crate) async fn may_drain(&self) -> Result<(), Objection> {
         let (survey, links) = tokio::join!(self.survey(self.group.node()), self.need_of_links());
-        let need = survey.filter(|_| self.voters().len() > 1);
+        let need = survey.filter(|(me, ..)| self.voters() != std::slice::from_ref(me));
         let need = need.filter(|(me, global, stopping)| global.is_lost_without(me, stopping));
         match need.and_then(|(me, global, stopping)| global.needs(&me, &stopping)) {
             None => links.map_or(Ok(()), |why| Err(Objection::new("needs_gateway", why))),
@@ -182,6 +183,8 @@ impl GlobalGroup for Gateway {
                 return (true, None);
             } else if self.check_founding(self.config.round_trip_max * 5).await.is_err() {
                 return (false, None);
+            } else if !self.is_listed() {
+                return (true, None);
             }
             let tolerates = |global: Majority| global.tolerates(&BTreeSet::new()).unwrap_or(0);
             (true, self.survey(self.group.node()).await.map(|(_, global, _)| tolerates(global)))

@@ -27,9 +27,6 @@ use crate::{Raft, placement::Members};
 /// How long to wait for a new member to report its log number.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The caller's check of the new voters is outdated after this time.
-const CHECK_AGAIN_AFTER: Duration = Duration::from_secs(1);
-
 /// The result of one step of a membership change.
 type Step = Result<ClientWriteResponse<Types>, RaftError<Types, ClientWriteError<Types>>>;
 
@@ -83,16 +80,26 @@ impl Engine {
         self.0.rpc.rpc().authorizer().check(name, action)
     }
 
+    /// Adds `voters` to [`Engine::next_voters`] until the result is dropped.
+    pub(crate) fn announce_voters(&self, voters: &BTreeSet<NodeName>) -> Arc<BTreeSet<NodeName>> {
+        let (voters, mut all) = (Arc::new(voters.clone()), self.0.next_voters.lock());
+        all.retain(|it| it.strong_count() > 0);
+        all.push(Arc::downgrade(&voters));
+        voters
+    }
+
+    /// Lists the voters of each change that is under way on this node.
+    pub(crate) fn next_voters(&self) -> Vec<BTreeSet<NodeName>> {
+        self.0.next_voters.lock().iter().filter_map(|it| Some((*it.upgrade()?).clone())).collect()
+    }
+
     /// Makes `voters` and `learners` the members, unless the present ones differ from `replaces`.
-    /// If new voters need long to catch up, `refusal` is awaited before they vote.
     pub(crate) async fn change(
         &self,
         voters: &BTreeSet<NodeName>,
         learners: &BTreeSet<NodeName>,
         replaces: Option<&Members>,
-        refusal: impl Future<Output = Option<String>>,
     ) -> Result<(), ChangeError> {
-        let started = tokio::time::Instant::now();
         let term = self.own_term_applied().await.map_err(ChangeError::Propose)?;
         let members = self.membership();
         // Current members are exempt, so that those without a grant can be removed one by one.
@@ -121,11 +128,6 @@ impl Engine {
         let voting: BTreeSet<u64> = voters.iter().map(|name| ids[name]).collect();
         if *members.get_joint_config() != [voting.clone()] {
             self.majority_caught_up(&voting).await;
-            if started.elapsed() >= CHECK_AGAIN_AFTER
-                && let Some(why) = refusal.await
-            {
-                return Err(ChangeError::Refused(why));
-            }
             self.check_unchanged(replaces, &added_names)?;
             let changed = self.step(term, ChangeMembers::ReplaceAllVoters(voting)).await;
             self.changed(changed, &members).await?;

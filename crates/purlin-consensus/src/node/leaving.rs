@@ -7,15 +7,21 @@ use purlin_store::shared::GroupId;
 
 use super::{
     ManageError, Raft, group_id,
-    management::{ManageReply, ManageRequest},
+    management::{ManageReply, ManageRequest, change},
 };
 use crate::{
     engine::{ChangeError, Engine},
+    group::GroupState,
     placement::Members,
 };
 
 /// Removes `name` from the members, if this node is the leader.
-pub(super) async fn remove_member(engine: &Engine, name: &NodeName) -> ManageReply {
+pub(super) async fn remove_member(
+    group_state: &GroupState,
+    engine: &Engine,
+    name: &NodeName,
+    within: Duration,
+) -> ManageReply {
     loop {
         let status = engine.status();
         let before = Members { voters: status.voters, learners: status.learners };
@@ -27,7 +33,7 @@ pub(super) async fn remove_member(engine: &Engine, name: &NodeName) -> ManageRep
                 "{name} is the only voter of this group: end it instead"
             ));
         }
-        match engine.change(&voters, &learners, Some(&before), std::future::ready(None)).await {
+        match change(group_state, engine, (&voters, &learners), Some(&before), within).await {
             // The former members would undo the other change.
             Err(ChangeError::Refused(why)) if why == Raft::MEMBERS_CHANGED => {}
             changed => return changed.into(),

@@ -153,6 +153,28 @@ pub(super) fn manage_error(name: &str, error: CommandError) -> ManageError {
     }
 }
 
+/// Changes the members, unless the new voters need a node that is about to stop.
+///
+/// A stop and a change both announce themselves before they look for the other, so at least one sees the other.
+pub(super) async fn change(
+    group_state: &GroupState,
+    engine: &Engine,
+    (voters, learners): (&BTreeSet<NodeName>, &BTreeSet<NodeName>),
+    replaces: Option<&Members>,
+    within: Duration,
+) -> Result<(), ChangeError> {
+    let (_announced, now) = (engine.announce_voters(voters), engine.status());
+    if now.voters != *voters
+        && now.leader.as_ref() == Some(engine.me())
+        && let Some(registrar) = group_state.registrar.get()
+        && let Some(why) =
+            registrar.stop_refusal(&group_state.name, voters, &now.voters, within).await
+    {
+        return Err(ChangeError::Refused(why));
+    }
+    engine.change(voters, learners, replaces).await
+}
+
 /// Runs a management request, if this node is the leader.
 pub(super) async fn execute(
     group_state: &GroupState,
@@ -182,16 +204,15 @@ pub(super) async fn execute(
                         }
                     }
                 }
-                // A learner can get a hold while it copies, because no group needs it yet.
-                let refusal = async {
-                    let (registrar, name) = (group_state.registrar.get()?, &group_state.name);
-                    registrar.voters_refusal(name, voters, Some(&now.voters), within).await
-                };
-                engine.change(voters, learners, replaces.as_ref(), refusal).await.into()
+                change(group_state, engine, (voters, learners), replaces.as_ref(), within)
+                    .await
+                    .into()
             }
             ManageRequest::Readmit { name, log } => engine.readmit(name, *log).await.into(),
             ManageRequest::Transfer { to } => transfer_leadership(engine, to).await,
-            ManageRequest::Leave { name } => leaving::remove_member(engine, name).await,
+            ManageRequest::Leave { name } => {
+                leaving::remove_member(group_state, engine, name, within).await
+            }
             ManageRequest::Choose { voters } => {
                 voter_choice::choose(group_state, engine, *voters).await
             }

@@ -46,6 +46,17 @@ pub trait Registrar: Send + Sync + 'static {
         false
     }
 
+    /// As [`Registrar::voters_refusal`], if one of `voters` is about to stop. The leader asks before each change.
+    fn stop_refusal<'a>(
+        &'a self,
+        _group: &'a str,
+        _voters: &'a BTreeSet<NodeName>,
+        _replaced: &'a BTreeSet<NodeName>,
+        _within: Duration,
+    ) -> BoxFuture<'a, Option<String>> {
+        Box::pin(std::future::ready(None))
+    }
+
     /// Explains why `group` would have no majority with these voters. A step of a move or a removal names
     /// the voters that it replaces. The caller waits for at most `within`.
     fn voters_refusal<'a>(
@@ -119,6 +130,8 @@ pub struct Replica {
     pub is_damaged: bool,
     /// The first voters, if the log is blank and its node is one of them.
     pub founders: BTreeSet<NodeName>,
+    /// The voters of each change that this node has begun as the leader.
+    pub next_voters: Vec<BTreeSet<NodeName>>,
 }
 
 impl Replica {
@@ -153,6 +166,8 @@ pub enum VoteState {
 }
 
 fn replica_of(engine: &Engine) -> Replica {
+    // Read first, so that a change that ends meanwhile is in the members.
+    let next_voters = engine.next_voters();
     let (status, members) = (engine.status(), engine.member_logs(LAG_MAX));
     let is_voter = members.voters.iter().flatten().any(|(_, log, _)| *log == status.log);
     let epoch = engine.identity(status.log).epoch;
@@ -171,6 +186,7 @@ fn replica_of(engine: &Engine) -> Replica {
         learners: status.learners,
         is_damaged: engine.damage().is_some(),
         founders: BTreeSet::new(),
+        next_voters,
     }
 }
 

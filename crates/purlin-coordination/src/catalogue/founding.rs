@@ -77,6 +77,18 @@ impl Registrar for Hooks {
         self.0.upgrade().is_some_and(|inner| Catalogue(inner).may_omit_founders(group))
     }
 
+    fn stop_refusal<'a>(
+        &'a self,
+        group: &'a str,
+        voters: &'a Names,
+        replaced: &'a Names,
+        within: Duration,
+    ) -> BoxFuture<'a, Option<String>> {
+        Box::pin(async move {
+            Catalogue(self.0.upgrade()?).stop_refusal(group, voters, replaced, within).await
+        })
+    }
+
     fn voters_refusal<'a>(
         &'a self,
         group: &'a str,

@@ -26,6 +26,8 @@ pub struct Majority {
     /// One set, or two while the voters change. A voter counts if it runs, votes with its present log,
     /// and is caught up as far as a leader knows.
     voters: Vec<Vec<(NodeName, bool)>>,
+    /// The voters of the changes that have begun. Each counts if it has replied.
+    next_voters: Vec<Vec<(NodeName, bool)>>,
     /// The pairs of members that both report that their link has failed.
     failed_links: BTreeSet<[NodeName; 2]>,
     /// Whether any node runs the group. A user's program may open it only on demand.
@@ -103,6 +105,12 @@ impl Survey {
                 .map(|it| &it.0)
                 .filter(|it| !self.replicas.contains_key(*it));
             let copies = copies.map(|(node, _)| *node).chain(silent).cloned().collect();
+            let has_replied = |node: &NodeName| {
+                (node.clone(), self.replicas.contains_key(node) || assumed.contains(node))
+            };
+            let next_voters = replicas.values().flat_map(|it| &it.next_voters);
+            let next_voters =
+                next_voters.map(|set| set.iter().map(has_replied).collect()).collect();
             let has_leader = newest.is_some_and(|it| it.leads);
             let (group, failed_links) = (group.to_owned(), failed_links(&replicas));
             let impaired = replicas.iter().filter(|(_, it)| it.cannot_vote() && !it.is_excluded);
@@ -111,6 +119,7 @@ impl Survey {
                 group,
                 has_leader,
                 voters,
+                next_voters,
                 failed_links,
                 is_open,
                 copies,
@@ -152,6 +161,12 @@ impl Majority {
         self.voters.iter().flatten().any(|(voter, _)| voter == node)
     }
 
+    /// Whether a change has begun after which `node` is a voter.
+    #[must_use]
+    pub fn has_next_voter(&self, node: &NodeName) -> bool {
+        self.next_voters.iter().flatten().any(|(voter, _)| voter == node)
+    }
+
     /// Returns how many more voters may fail once `stopping` have stopped, or `None` if no majority
     /// remains even then.
     #[must_use]
@@ -177,15 +192,38 @@ impl Majority {
     /// Whether the group has a majority with `node` and none without it, if `stopping` stop too.
     #[must_use]
     pub fn is_lost_without(&self, node: &NodeName, stopping: &BTreeSet<NodeName>) -> bool {
-        self.is_open
+        let without = stopping | &[node.clone()].into();
+        let is_lost = self.is_open
             && self.has_voter(node)
             && (self.has_leader || self.tolerates(stopping).is_some())
-            && self.tolerates(&(stopping | &[node.clone()].into())).is_none()
+            && self.tolerates(&without).is_none();
+        is_lost || self.next_voters_that_need(node, &without).is_some()
+    }
+
+    /// Returns the voters of a change that include `node`, and have no majority if `stopping` stop.
+    fn next_voters_that_need(
+        &self,
+        node: &NodeName,
+        stopping: &BTreeSet<NodeName>,
+    ) -> Option<&Vec<(NodeName, bool)>> {
+        let mut sets = self.next_voters.iter().filter(|set| set.iter().any(|it| it.0 == *node));
+        sets.find(|set| counted(set, stopping).len() * 2 <= set.len())
     }
 
     /// Explains why `node` must keep running, if `stopping` stop too.
     #[must_use]
     pub fn needs(&self, node: &NodeName, stopping: &BTreeSet<NodeName>) -> Option<String> {
+        self.present_need(node, stopping).or_else(|| {
+            let set = self.next_voters_that_need(node, &(stopping | &[node.clone()].into()))?;
+            let voters = Vec::from_iter(set.iter().map(|(voter, _)| voter.as_str())).join(", ");
+            Some(format!(
+                "group {} is getting the voters {voters}, which need {node} for a majority: wait for that change",
+                self.group
+            ))
+        })
+    }
+
+    fn present_need(&self, node: &NodeName, stopping: &BTreeSet<NodeName>) -> Option<String> {
         let (group, mut without) = (&self.group, stopping.clone());
         without.insert(node.clone());
         if !self.has_leader && self.tolerates(&BTreeSet::new()).is_none() {

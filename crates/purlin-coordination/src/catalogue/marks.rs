@@ -15,8 +15,9 @@ use std::{
 use purlin_cluster::drain::Phase;
 use purlin_core::NodeName;
 use purlin_host::BoxFuture;
+use purlin_net::rpc::{Method, ServeError};
 
-use super::Catalogue;
+use super::{Catalogue, plan::Names};
 use crate::{client::KvError, machine::limits};
 
 pub(super) const PREFIX: &str = "raft/catalogue/nodes/";
@@ -50,6 +51,9 @@ impl Mark {
 }
 
 impl Catalogue {
+    /// Asks whether a node is draining or about to. Older releases reject it.
+    pub const WILL_DRAIN: Method<(), bool> = Method::new("purlin.will_drain");
+
     /// Reads the marks linearizably.
     ///
     /// # Errors
@@ -136,6 +140,19 @@ impl Catalogue {
     pub fn will_drain(&self) -> bool {
         self.0.drain_intents.load(Ordering::SeqCst) > 0
             || self.0.rpc.cluster().drain_progress().borrow().phase != Phase::Serving
+    }
+
+    pub(super) fn serve_drains(&self) -> Result<(), ServeError> {
+        self.serve(Self::WILL_DRAIN, |it, ()| std::future::ready(Ok(it.will_drain())))
+    }
+
+    /// Lists those of `nodes` that reply in `within` that they will drain.
+    #[purlin_macros::compiled_once]
+    pub async fn draining(&self, nodes: &Names, within: Duration) -> Names {
+        let others = nodes.iter().filter(|it| **it != self.0.me).cloned().collect();
+        let replies = self.0.rpc.call_each(others, Self::WILL_DRAIN, &(), within).await;
+        let others = replies.into_iter().filter(|(_, it)| matches!(it, Ok(true))).map(|it| it.0);
+        others.chain(nodes.get(&self.0.me).filter(|_| self.will_drain()).cloned()).collect()
     }
 
     fn incarnation(&self, node: &NodeName) -> u64 {

@@ -29,20 +29,17 @@ impl Catalogue {
     ) -> Option<String> {
         let (within, view) = (SURVEY_WITHIN.min(within / 5), self.0.rpc.cluster().view());
         let runs = |name: &NodeName| view.get(name).is_some_and(|it| it.is_reachable());
-        if replaced.is_some_and(|it| voters.len() <= it.len() && !it.difference(voters).any(runs)) {
-            // Only down voters leave, so the group cannot get worse.
+        if replaced.is_some_and(|it| self.drops_only_down_voters(voters, it)) {
             return None;
         }
         let asked = replaced.map(|it| it | voters);
-        let (marks, survey, disks) = tokio::join!(
-            self.known_marks(within),
+        let (held, survey, disks) = tokio::join!(
+            self.stopping(asked.as_ref().unwrap_or(voters), within),
             self.survey_within(asked.clone(), vec![group.to_owned()], within),
             self.disks_within(group, asked.as_ref(), within)
         );
-        let held = marks.into_keys().filter(|(_, mark)| *mark == Mark::Stop).map(|(node, _)| node);
-        let held = Names::from_iter(held);
         let present = survey.majorities(&Names::new()).into_iter().find(|it| it.group == group);
-        if replaced.is_some() {
+        if replaced.is_some_and(|it| (voters - it).is_disjoint(&held)) {
             present.as_ref()?.tolerates(&held)?;
         }
         let (held, staying): (Names, Names) =
@@ -50,7 +47,7 @@ impl Catalogue {
         let refusal = |why: String| format!("group {group} {}{why}", Raft::NO_MAJORITY);
         if !is_majority(&staying, voters) {
             let why = format!(
-                ", because a hold has reserved the stop of {}: choose other voters, or wait until the hold has ended",
+                ", because a hold or a drain has reserved the stop of {}: choose other voters, or wait until that has ended",
                 list(&held)
             );
             return (!held.is_empty()).then(|| refusal(why));
@@ -74,6 +71,38 @@ impl Catalogue {
         }
         let can_lead = self.any_reaches_majority(&working, voters, &survey, within).await;
         (!can_lead).then(|| refusal(format!(": repair the links between {}", list(&working))))
+    }
+
+    /// As [`Catalogue::voters_refusal`], but quick unless one of `voters` is about to stop.
+    #[purlin_macros::compiled_once]
+    pub(super) async fn stop_refusal(
+        &self,
+        group: &str,
+        voters: &Names,
+        replaced: &Names,
+        within: Duration,
+    ) -> Option<String> {
+        if self.drops_only_down_voters(voters, replaced)
+            || self.stopping(voters, SURVEY_WITHIN.min(within / 5)).await.is_disjoint(voters)
+        {
+            return None;
+        }
+        self.voters_refusal(group, voters, Some(replaced), within).await
+    }
+
+    /// Such a change cannot make a group worse.
+    fn drops_only_down_voters(&self, voters: &Names, replaced: &Names) -> bool {
+        let view = self.0.rpc.cluster().view();
+        let runs = |name: &NodeName| view.get(name).is_some_and(|it| it.is_reachable());
+        voters.len() <= replaced.len() && !replaced.difference(voters).any(runs)
+    }
+
+    /// Lists the nodes with a hold, and those of `asked` that drain.
+    async fn stopping(&self, asked: &Names, within: Duration) -> Names {
+        let (marks, draining) =
+            tokio::join!(self.known_marks(within), self.draining(asked, within));
+        let held = marks.into_keys().filter(|(_, mark)| *mark == Mark::Stop).map(|(node, _)| node);
+        held.chain(draining).collect()
     }
 
     /// Whether one of `working` reaches enough of them for a majority of `voters`.

@@ -166,6 +166,18 @@ fn both_sets_of_a_joint_change_need_a_majority() {
 }
 
 #[test]
+fn the_voters_of_a_change_that_has_begun_need_a_majority() {
+    let moving = |next: &[u64]| {
+        let leads = Replica { next_voters: vec![nodes(next)], ..leader(1) };
+        survey(vec![(1, leads), (2, voter(2, 9)), (3, voter(3, 9)), (4, blank()), (5, blank())])
+    };
+    assert!(needs(&moving(&[4]), 4, &[]).unwrap().contains("is getting the voters n4"));
+    assert!(moving(&[1, 2]).majorities(&nodes(&[]))[0].is_lost_without(&node(2), &nodes(&[])));
+    assert_eq!(needs(&moving(&[3, 4, 5]), 4, &[]), None);
+    assert!(needs(&moving(&[3, 4, 5]), 4, &[5]).is_some());
+}
+
+#[test]
 fn a_group_without_a_majority_holds_only_the_nodes_with_a_copy() {
     let lost = survey(vec![(1, voter(1, 9)), (2, blank()), (3, blank())]);
     assert!(needs(&lost, 1, &[]).unwrap().contains("has a copy"));

@@ -2,6 +2,8 @@
 //!
 //! These tests need the links and the disks of several complete nodes.
 
+use std::sync::atomic::Ordering;
+
 use purlin::{Node, coordination::catalogue::Mark, replica::ReplicaSets};
 use purlin_sim::{World, ms, secs};
 
@@ -196,25 +198,53 @@ fn a_wiped_seed_without_raft_is_ready_only_when_it_has_the_replicated_data() {
 }
 
 #[test]
-fn new_voters_get_no_votes_if_their_stops_were_reserved_while_they_copied() {
-    let mut world = with_spares(&["d", "e"]);
-    ["d", "e"].into_iter().for_each(|name| world.disk(name).limit_bandwidth(ms(500)));
+fn a_learner_is_needed_while_it_copies_for_a_change_that_cannot_spare_it() {
+    let mut world = with_spares(&["d"]);
+    world.disk("d").limit_bandwidth(ms(500));
     let change = async |node: Node| {
         for key in 0..16 {
             node.kv().unwrap().put(&key.to_string(), vec![0; 256 << 10]).await.unwrap();
         }
-        let (raft, voters, none) = (node.raft().unwrap(), names("c d e"), names(""));
-        let hold = async {
-            while raft.status_of("main").unwrap().learners.is_empty() {
-                tokio::time::sleep(ms(10)).await;
-            }
-            for name in names("d e") {
-                catalogue(&node).mark(&name, Mark::Stop, secs(600)).await.unwrap();
-            }
-        };
-        let hold = tokio::time::timeout(secs(30), hold);
-        tokio::join!(raft.set_members("main", &voters, &none, secs(30)), hold).0
+        node.raft().unwrap().set_members("main", &names("d"), &names(""), secs(30)).await.unwrap();
+    };
+    world.spawn("a", change);
+    let learners = |node: &Node| node.raft().unwrap().status_of("main").unwrap().learners;
+    (0..100)
+        .find(|_| !world.run_for(ms(100)).unwrap().at("a", learners).unwrap().is_empty())
+        .unwrap();
+    let why = need(&mut world, "d").unwrap();
+    assert!(why.contains("is getting the voters d"), "{why}");
+}
+
+#[test]
+fn a_group_does_not_shrink_to_voters_that_need_a_node_that_will_drain() {
+    let mut world = led_by_a();
+    world.at("b", |node| catalogue(node).drain_intents().fetch_add(1, Ordering::SeqCst));
+    let change = async |node: Node| {
+        node.raft().unwrap().set_members("main", &names("a b"), &names(""), secs(20)).await
     };
     let refusal = world.on("a", change).unwrap().unwrap_err().to_string();
-    assert!(refusal.contains("a hold has reserved the stop of d, e"), "{refusal}");
+    assert!(refusal.contains("has reserved the stop of b"), "{refusal}");
+}
+
+#[test]
+fn a_new_shard_does_not_need_a_node_whose_stop_was_reserved_after_its_placement() {
+    let mut world = with_spares(&["d"]);
+    let create = async |node: Node| {
+        let hold = async {
+            while node.kv().unwrap().scan("raft/shards/", None, 1).await.unwrap().entries.is_empty()
+            {
+            }
+            catalogue(&node).mark(&"d".parse().unwrap(), Mark::Stop, secs(600)).await.unwrap();
+        };
+        tokio::join!(node.shards().create_with("s", 4, 1), hold).0.unwrap()
+    };
+    let store = world.on("a", create).unwrap();
+    world.crash("d");
+    let write = async move |_| {
+        for key in 0..32 {
+            store.put(&key.to_string(), "").await.unwrap();
+        }
+    };
+    world.on("a", write).unwrap();
 }
