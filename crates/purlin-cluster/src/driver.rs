@@ -7,7 +7,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::Ordering},
     time::Duration,
 };
 
@@ -476,6 +476,7 @@ impl Driver {
             tracing::info!(?topology, "the topology of the cluster changed");
             self.transport.set_overlay((topology != Topology::Mesh).then_some(self.idle_after));
         }
+        self.publisher.missed_members.store(self.swim.missed_members, Ordering::Relaxed);
         if self.publisher.publish(wall, snapshots, topology, events) {
             self.hold_neighbours();
         }

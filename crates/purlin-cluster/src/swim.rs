@@ -341,6 +341,8 @@ pub struct Swim {
     /// The suspect and down members, which are the only members with their own timers. The next
     /// timer is computed after every packet, and this index avoids a scan of all members.
     suspect_or_down: BTreeSet<NodeName>,
+    /// Counts the incarnations that have started and left without this node listing them.
+    pub(crate) missed_members: u64,
     census: Census,
     /// The members whose control channels stay connected; `None` if all do.
     neighbours: Option<BTreeSet<NodeName>>,
@@ -407,6 +409,7 @@ impl Swim {
             },
             members: BTreeMap::new(),
             suspect_or_down: BTreeSet::new(),
+            missed_members: 0,
             census: Census::default(),
             neighbours: None,
             first_sync_from: None,

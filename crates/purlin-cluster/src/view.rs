@@ -248,6 +248,7 @@ pub(crate) struct ViewPublisher {
     pub(crate) timeline: EventLog<TimelineEntry>,
     /// When a packet from another node last arrived, in nanoseconds since the start of the clock.
     last_received_at: AtomicU64,
+    pub(crate) missed_members: AtomicU64,
 }
 
 impl ViewPublisher {
@@ -262,6 +263,7 @@ impl ViewPublisher {
             event_log: EventLog::new(EVENTS_MAX),
             timeline: EventLog::new(EVENTS_MAX),
             last_received_at: AtomicU64::new(0),
+            missed_members: AtomicU64::new(0),
         }
     }
 
@@ -392,6 +394,13 @@ impl Watch {
     #[must_use]
     pub fn overlay(&self) -> Arc<Overlay> {
         self.publisher.overlay()
+    }
+
+    /// Counts the members that have started after this node, and have left without being in any of its views.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn missed_members(&self) -> u64 {
+        self.publisher.missed_members.load(Ordering::Relaxed)
     }
 }
 

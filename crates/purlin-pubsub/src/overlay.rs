@@ -57,13 +57,16 @@ impl PubSub {
 /// Applies each view. Applies it again every second, because the member policy and the health of
 /// the neighbours change without a new view.
 async fn follow(mut watch: Watch, peers: Arc<Peers>, hub: Weak<Hub>) {
+    let mut missed = watch.missed_members();
     loop {
         let pause = peers.clock.now().until_tick(driver::TICK);
         let has_changed = tokio::time::timeout(pause, watch.changed()).await.is_ok();
-        match hub.upgrade().filter(|hub| !hub.is_shut_down()) {
-            Some(hub) => apply(&hub, &peers, &watch.overlay()),
-            None => return,
+        let Some(hub) = hub.upgrade().filter(|hub| !hub.is_shut_down()) else { return };
+        apply(&hub, &peers, &watch.overlay());
+        if std::mem::replace(&mut missed, watch.missed_members()) < missed {
+            hub.on_missed_member();
         }
+        drop(hub);
         if has_changed {
             tokio::time::sleep(VIEW_INTERVAL_MIN).await;
         }

@@ -404,11 +404,10 @@ impl Swim {
             None => self.random_members(1).pop(),
         };
         if let Some(to) = to.and_then(|to| self.members.get(&to)).map(|m| m.id.clone()) {
-            // The digest omits the down members. The recipient corrects those that have left.
-            let is_down = |name: &&NodeName| self.members[*name].state == State::Down;
-            let down = self.suspect_or_down.iter().filter(is_down);
-            let down = down.filter_map(|name| self.update_about(name, UpdateKind::Status));
-            self.send_digest(&to, None, &Vec::from_iter(down), out);
+            // The digest omits these members, so a node that was cut off would never learn of a leave.
+            let gone = self.members.iter().filter(|(_, member)| !member.is_contactable());
+            let gone = gone.filter_map(|(name, _)| self.update_about(name, UpdateKind::Status));
+            self.send_digest(&to, None, &Vec::from_iter(gone), out);
         }
     }
 

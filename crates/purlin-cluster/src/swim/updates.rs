@@ -55,7 +55,7 @@ impl Swim {
             } else if let Some((version, meta)) = full {
                 self.admit(now, &name, status, why, version, meta, out);
             } else if status.state == State::Left {
-                self.tombstones.insert(name, status);
+                self.record_unlisted_leave(&name, status, out);
             } else {
                 follow_up.pull = true;
             }
@@ -65,6 +65,10 @@ impl Swim {
             match full {
                 Some((version, meta)) => {
                     self.admit(now, &name, status, why, version, meta, out);
+                }
+                // A pull would find no difference, because the digest omits this member.
+                None if status.state == State::Left => {
+                    self.record_unlisted_leave(&name, status, out)
                 }
                 None => follow_up.pull = true,
             }
@@ -147,13 +151,10 @@ impl Swim {
             self.counters.refused_members += 1;
             return;
         }
-        if earlier {
-            self.supersede(name, out);
-        }
         if status.state == State::Left {
-            self.tombstones.insert(name.clone(), status);
-            return;
+            return self.record_unlisted_leave(name, status, out);
         }
+        self.supersede(name, out);
         let id = NodeId::new(name.clone(), status.incarnation);
         let addr = meta.cluster_addr;
         let draining = meta.draining;
@@ -206,6 +207,20 @@ impl Swim {
         if status.state == State::Suspect {
             self.set_status(now, name, status, None, &[], out);
         }
+    }
+
+    /// Handles an incarnation that has left, and is no member here.
+    fn record_unlisted_leave(&mut self, name: &NodeName, status: Status, out: &mut Vec<Output>) {
+        let was_listed =
+            self.tombstones.get(name).is_some_and(|it| it.incarnation >= status.incarnation);
+        // An incarnation is the time of its start.
+        let is_missed = !was_listed && status.incarnation > self.me.id.incarnation;
+        self.missed_members += u64::from(is_missed);
+        if is_missed || self.members.contains_key(name) {
+            out.push(Output::Changed);
+        }
+        self.supersede(name, out);
+        self.tombstones.insert(name.clone(), status);
     }
 
     fn supersede(&mut self, name: &NodeName, out: &mut Vec<Output>) {

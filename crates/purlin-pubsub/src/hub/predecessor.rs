@@ -2,7 +2,7 @@
 //!
 //! Such an incarnation started and ended during a partition, or ended before this node had met it. No farewell is
 //! expected from it. So its successor reports it, with the time since it last ran: to each member in a full mesh, and
-//! in each snapshot of its interest with the overlay.
+//! in each snapshot of its interest with the overlay. If it has left, the membership reports it too.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -57,6 +57,11 @@ impl Hub {
                 unsent.entry(node.clone()).or_default().insert(text, ran_until.as_millis());
             }
         }
+    }
+
+    /// Handles an incarnation of which this node has learned only after it had left.
+    pub(crate) fn on_missed_member(&self) {
+        self.inboxes().iter().for_each(|inbox| self.report_unsent(inbox, Duration::ZERO));
     }
 
     /// Handles the predecessor of `from`, which last ran `age` ago.

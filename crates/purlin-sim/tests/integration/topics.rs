@@ -241,3 +241,16 @@ fn a_member_that_returns_after_the_others_have_forgotten_it_is_no_gap() {
     });
     assert_eq!(gaps, [0, 0]);
 }
+
+#[test]
+fn a_subscription_gets_a_gap_for_a_publisher_that_starts_and_leaves_in_a_partition() {
+    for mut world in clusters() {
+        let subscription = subscribe(&world, "x");
+        shut_down(world.run_for(secs(2)).unwrap());
+        world.run_for(secs(6)).unwrap().isolate("a").run_for(secs(5)).unwrap();
+        publish(world.restart("b").unwrap().run_for(secs(2)).unwrap(), "x", secs(1));
+        shut_down(&mut world);
+        world.power_off("b").heal().run_for(secs(50)).unwrap();
+        assert_eq!(subscription.lagged(), 1);
+    }
+}
