@@ -156,7 +156,14 @@ async fn check_once(
             break;
         }
     }
-    let why = match why.or_else(|| survey.needs_silent(name)) {
+    why = why.or_else(|| survey.needs_silent(name));
+    if why.is_none() && (!survey.has_reply(name) || survey.without_method.contains(name)) {
+        // A shard has no record while an earlier release leads it.
+        let shards = node.service::<ShardsCapability>().shards().groups_of(name).await;
+        let unreported = shards.iter().find(|shard| groups.iter().all(|it| it.group != **shard));
+        why = unreported.map(|group| format!("{name} may have the only copy of group {group}"));
+    }
+    let why = match why {
         None => catalogue.global_need(name, &survey).await.or(other_need),
         why => why,
     };

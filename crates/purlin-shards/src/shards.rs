@@ -266,6 +266,17 @@ impl Shards {
         table.ok().and_then(Result::ok).is_none_or(|table| table.needs_group(group))
     }
 
+    /// Lists the groups in which a store keeps its data, and of which `node` is a voter.
+    #[purlin_macros::compiled_once]
+    pub async fn groups_of(&self, node: &NodeName) -> Vec<String> {
+        let Some(inner) = &self.0 else { return Vec::new() };
+        let table = tokio::time::timeout(5 * RETRY_DELAY, inner.current_table()).await;
+        let table =
+            table.ok().and_then(Result::ok).unwrap_or_else(|| inner.directory().table.clone());
+        let shards = table.shards().into_iter().filter(|it| it.shard.voters.contains(node));
+        shards.map(|it| it.group).filter(|group| table.needs_group(group)).collect()
+    }
+
     /// Lets this node hold and use the shards of `kind`, which run the machine `M`.
     pub fn register<M: Machine>(&self, kind: Kind) {
         if let Some(inner) = &self.0 {
