@@ -71,11 +71,12 @@ impl Gateway {
     /// about to stop. `None` unless `node` votes or is about to, and a gateway that replies has entries.
     async fn survey(&self, node: &NodeName) -> Option<(NodeName, Majority, BTreeSet<NodeName>)> {
         let (federation, mut own) = (self.federation().ok()?, self.reliable_replica());
-        let (view, mut others) = (federation.rpc.cluster().view(), self.voters());
+        let view = federation.rpc.cluster().view();
         let (me, voter) =
             (view.me.name.clone(), gateway_name(&self.config.name, node.as_str()).ok()?);
-        let is_voter = others.contains(&voter);
-        others.retain(|it| *it != me && view.get(it).is_some_and(|it| it.is_reachable()));
+        // Just after a change, this gateway may still list the former voters.
+        let others = view.members.iter().filter(|it| it.is_reachable() && it.id != view.me);
+        let others = others.map(|it| it.name().clone()).collect();
         let (mut survey, mut earlier, mut stopping) =
             (Survey::default(), BTreeSet::new(), BTreeSet::new());
         let mut add = |node, replica: Option<Replica>| {
@@ -106,6 +107,7 @@ impl Gateway {
         stopping.remove(&voter);
         add(me, own);
         let global = survey.majorities(&earlier).pop()?;
+        let is_voter = self.voters().contains(&voter) || global.has_voter(&voter);
         (is_voter || global.has_next_voter(&voter)).then_some((voter, global, stopping))
     }
 

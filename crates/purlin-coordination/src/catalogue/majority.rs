@@ -195,7 +195,7 @@ impl Majority {
         let without = stopping | &[node.clone()].into();
         let is_lost = self.is_open
             && self.has_voter(node)
-            && (self.has_leader || self.tolerates(stopping).is_some())
+            && (self.has_leader || self.tolerates(&BTreeSet::new()).is_some())
             && self.tolerates(&without).is_none();
         is_lost || self.next_voters_that_need(node, &without).is_some()
     }

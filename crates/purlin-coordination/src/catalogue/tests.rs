@@ -109,6 +109,12 @@ fn a_voter_may_stop_only_if_a_majority_remains() {
 }
 
 #[test]
+fn a_second_drain_is_refused_during_an_election_too() {
+    let electing = survey(vec![(1, voter(1, 9)), (2, voter(2, 9)), (3, blank())]);
+    assert!(electing.majorities(&nodes(&[]))[0].is_lost_without(&node(1), &nodes(&[2])));
+}
+
+#[test]
 fn a_voter_that_misses_the_survey_is_needed_unless_a_majority_replies() {
     assert!(needs(&survey(vec![(1, voter(1, 9))]), 2, &[]).is_some());
     assert!(survey(vec![]).needs_silent(&node(2)).is_some());
