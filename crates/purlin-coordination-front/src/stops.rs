@@ -157,9 +157,10 @@ async fn check_once(
         }
     }
     why = why.or_else(|| survey.needs_silent(name));
-    if why.is_none() && (!survey.has_reply(name) || survey.without_method.contains(name)) {
-        // A shard has no record while an earlier release leads it.
-        let shards = node.service::<ShardsCapability>().shards().groups_of(name).await;
+    if why.is_none() {
+        // A shard has no record until this release has led it.
+        let mut shards = node.service::<ShardsCapability>().shards().groups_of(name).await;
+        shards.retain(|shard| survey.may_hide(name, shard));
         let unreported = shards.iter().find(|shard| groups.iter().all(|it| it.group != **shard));
         why = unreported.map(|group| format!("{name} may have the only copy of group {group}"));
     }

@@ -27,6 +27,9 @@ use crate::{Raft, placement::Members};
 /// How long to wait for a new member to report its log number.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The caller's check of the new voters is outdated after this time.
+const CHECK_AGAIN_AFTER: Duration = Duration::from_secs(1);
+
 /// The result of one step of a membership change.
 type Step = Result<ClientWriteResponse<Types>, RaftError<Types, ClientWriteError<Types>>>;
 
@@ -94,12 +97,15 @@ impl Engine {
     }
 
     /// Makes `voters` and `learners` the members, unless the present ones differ from `replaces`.
+    /// If new voters need long to catch up, `refusal` is awaited before they vote.
     pub(crate) async fn change(
         &self,
         voters: &BTreeSet<NodeName>,
         learners: &BTreeSet<NodeName>,
         replaces: Option<&Members>,
+        refusal: impl Future<Output = Option<String>>,
     ) -> Result<(), ChangeError> {
+        let started = tokio::time::Instant::now();
         let term = self.own_term_applied().await.map_err(ChangeError::Propose)?;
         let members = self.membership();
         // Current members are exempt, so that those without a grant can be removed one by one.
@@ -128,6 +134,11 @@ impl Engine {
         let voting: BTreeSet<u64> = voters.iter().map(|name| ids[name]).collect();
         if *members.get_joint_config() != [voting.clone()] {
             self.majority_caught_up(&voting).await;
+            if started.elapsed() >= CHECK_AGAIN_AFTER
+                && let Some(why) = refusal.await
+            {
+                return Err(ChangeError::Refused(why));
+            }
             self.check_unchanged(replaces, &added_names)?;
             let changed = self.step(term, ChangeMembers::ReplaceAllVoters(voting)).await;
             self.changed(changed, &members).await?;

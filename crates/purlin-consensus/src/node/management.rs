@@ -172,7 +172,12 @@ pub(super) async fn change(
     {
         return Err(ChangeError::Refused(why));
     }
-    engine.change(voters, learners, replaces).await
+    // A disk or a link can fail during the copy.
+    let refusal = async {
+        let registrar = group_state.registrar.get()?;
+        registrar.voters_refusal(&group_state.name, voters, Some(&now.voters), within).await
+    };
+    engine.change(voters, learners, replaces, refusal).await
 }
 
 /// Runs a management request, if this node is the leader.

@@ -26,7 +26,7 @@ pub struct Majority {
     /// One set, or two while the voters change. A voter counts if it runs, votes with its present log,
     /// and is caught up as far as a leader knows.
     voters: Vec<Vec<(NodeName, bool)>>,
-    /// The voters of the changes that have begun. Each counts if it has replied.
+    /// The voters of the changes that have begun. Each counts if it has replied, and is not impaired.
     next_voters: Vec<Vec<(NodeName, bool)>>,
     /// The pairs of members that both report that their link has failed.
     failed_links: BTreeSet<[NodeName; 2]>,
@@ -105,16 +105,16 @@ impl Survey {
                 .map(|it| &it.0)
                 .filter(|it| !self.replicas.contains_key(*it));
             let copies = copies.map(|(node, _)| *node).chain(silent).cloned().collect();
-            let has_replied = |node: &NodeName| {
-                (node.clone(), self.replicas.contains_key(node) || assumed.contains(node))
+            let impaired = replicas.iter().filter(|(_, it)| it.cannot_vote() && !it.is_excluded);
+            let impaired = BTreeSet::from_iter(impaired.map(|(node, _)| (*node).clone()));
+            let will_vote = |node: &NodeName| {
+                let has_replied = self.replicas.contains_key(node) || assumed.contains(node);
+                (node.clone(), has_replied && !impaired.contains(node))
             };
             let next_voters = replicas.values().flat_map(|it| &it.next_voters);
-            let next_voters =
-                next_voters.map(|set| set.iter().map(has_replied).collect()).collect();
+            let next_voters = next_voters.map(|set| set.iter().map(will_vote).collect()).collect();
             let has_leader = newest.is_some_and(|it| it.leads);
             let (group, failed_links) = (group.to_owned(), failed_links(&replicas));
-            let impaired = replicas.iter().filter(|(_, it)| it.cannot_vote() && !it.is_excluded);
-            let impaired = impaired.map(|(node, _)| (*node).clone()).collect();
             all.push(Majority {
                 group,
                 has_leader,
@@ -134,6 +134,13 @@ impl Survey {
     pub fn groups_without_copy(&self) -> Vec<&str> {
         let lacks_copy = |group: &&str| self.replicas.values().all(|it| !it.contains_key(*group));
         self.records.keys().map(String::as_str).filter(lacks_copy).collect()
+    }
+
+    /// Whether `node` may have a log of `group` whose voters it has not reported.
+    #[must_use]
+    pub fn may_hide(&self, node: &NodeName, group: &str) -> bool {
+        let logs = self.replicas.get(node).filter(|_| !self.without_method.contains(node));
+        logs.is_none_or(|logs| logs.get(group).is_some_and(|it| !it.is_open))
     }
 
     /// Explains why `node` must keep running, if it did not reply and may have the only copy of a group.

@@ -39,7 +39,8 @@ impl Catalogue {
             self.disks_within(group, asked.as_ref(), within)
         );
         let present = survey.majorities(&Names::new()).into_iter().find(|it| it.group == group);
-        if replaced.is_some_and(|it| (voters - it).is_disjoint(&held)) {
+        // One of `held` may be refused and stay, so a group that shrinks can still get worse.
+        if replaced.is_some_and(|it| voters.len() >= it.len() && (voters - it).is_disjoint(&held)) {
             present.as_ref()?.tolerates(&held)?;
         }
         let (held, staying): (Names, Names) =

@@ -184,6 +184,21 @@ fn the_voters_of_a_change_that_has_begun_need_a_majority() {
 }
 
 #[test]
+fn a_next_voter_with_a_full_disk_does_not_count() {
+    let leads = Replica { next_voters: vec![nodes(&[2, 4, 5])], ..leader(1) };
+    let full = Replica { votes: false, ..voter(2, 9) };
+    let moving = survey(vec![(1, leads), (2, full), (3, voter(3, 9)), (4, blank()), (5, blank())]);
+    assert!(needs(&moving, 4, &[]).is_some());
+}
+
+#[test]
+fn a_silent_node_and_an_unopened_log_may_hide_a_group() {
+    let starting = survey(vec![(1, Replica { is_open: false, ..blank() }), (2, blank())]);
+    assert_eq!([1, 2, 3].map(|it| starting.may_hide(&node(it), "g")), [true, false, true]);
+    assert!(!starting.may_hide(&node(1), "other"));
+}
+
+#[test]
 fn a_group_without_a_majority_holds_only_the_nodes_with_a_copy() {
     let lost = survey(vec![(1, voter(1, 9)), (2, blank()), (3, blank())]);
     assert!(needs(&lost, 1, &[]).unwrap().contains("has a copy"));

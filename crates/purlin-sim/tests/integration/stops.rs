@@ -217,6 +217,39 @@ fn a_learner_is_needed_while_it_copies_for_a_change_that_cannot_spare_it() {
 }
 
 #[test]
+fn new_voters_get_no_votes_if_their_link_has_failed_while_they_copied() {
+    let mut world = with_spares(&["d", "e"]);
+    ["d", "e"].into_iter().for_each(|name| world.disk(name).limit_bandwidth(ms(2_000)));
+    let change = async |node: Node| {
+        let raft = node.raft().unwrap();
+        raft.transfer("main", &node.id().name, secs(5)).await.unwrap();
+        for key in 0..16 {
+            node.kv().unwrap().put(&key.to_string(), vec![0; 256 << 10]).await.unwrap();
+        }
+        raft.set_members("main", &names("d e"), &names(""), secs(60)).await.unwrap_err();
+    };
+    world.spawn("a", change);
+    let main = |node: &Node| node.raft().unwrap().status_of("main").unwrap();
+    (0..100)
+        .find(|_| !world.run_for(ms(100)).unwrap().at("a", main).unwrap().learners.is_empty())
+        .unwrap();
+    world.cut_streams("d", "e").run_for(secs(70)).unwrap();
+    assert_eq!(world.at("a", main).unwrap().voters, names("a b c"));
+}
+
+#[test]
+fn a_drain_that_will_be_refused_does_not_let_a_group_shrink_to_a_held_voter() {
+    let mut world = led_by_a();
+    world.at("a", |node| catalogue(node).drain_intents().fetch_add(1, Ordering::SeqCst));
+    let step = async |node: Node| {
+        let (catalogue, present) = (catalogue(&node), names("a b c"));
+        catalogue.mark(&"b".parse().unwrap(), Mark::Stop, secs(600)).await.unwrap();
+        catalogue.voters_refusal("main", &names("a b"), Some(&present), secs(20)).await
+    };
+    assert!(world.on("a", step).unwrap().unwrap().contains("has reserved the stop of a, b"));
+}
+
+#[test]
 fn a_group_does_not_shrink_to_voters_that_need_a_node_that_will_drain() {
     let mut world = led_by_a();
     world.at("b", |node| catalogue(node).drain_intents().fetch_add(1, Ordering::SeqCst));
