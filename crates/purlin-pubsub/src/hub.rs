@@ -66,8 +66,8 @@ struct Tables {
     /// The interest that arrived through relays. It stays while its node is down, because the tree
     /// delivers nothing twice.
     relayed: BTreeMap<NodeId, PeerInterest>,
-    /// The pending reports of messages that were published before a node's announcements arrived.
-    unsent: BTreeMap<NodeId, unsent::Unsent>,
+    /// The reports of messages that were published before a node's announcements arrived.
+    reports: BTreeMap<NodeId, unsent::Reports>,
     endings: farewell::Endings,
     predecessors: predecessor::Predecessors,
     /// The members that may use topics. Empty on a node that follows no membership.
@@ -157,7 +157,7 @@ impl Hub {
                 peers: BTreeMap::new(),
                 down: BTreeMap::new(),
                 relayed: BTreeMap::new(),
-                unsent: BTreeMap::new(),
+                reports: BTreeMap::new(),
                 endings: BTreeMap::new(),
                 predecessors: predecessor::Predecessors::default(),
                 members: Arc::default(),

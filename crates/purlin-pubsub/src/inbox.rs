@@ -6,7 +6,7 @@
 use std::{
     any::Any,
     fmt,
-    sync::Arc,
+    sync::{Arc, atomic::AtomicU64},
     task::{Context, Poll, Waker},
 };
 
@@ -38,6 +38,8 @@ pub(crate) struct Inbox {
     pub(crate) pattern: Pattern,
     pub(crate) metadata: Box<str>,
     pub(crate) subscribed_at: Instant,
+    /// The version of this node's interest before the subscription.
+    pub(crate) announced_after: AtomicU64,
     pushes_back: bool,
     state: Mutex<State>,
     capacity_freed: Notify,
@@ -69,6 +71,7 @@ impl Inbox {
             pattern,
             metadata: options.metadata.into(),
             subscribed_at: now,
+            announced_after: AtomicU64::new(0),
             pushes_back: matches!(options.overflow, Overflow::PushBack { .. }),
             state: Mutex::new(State { queue, waker: None }),
             capacity_freed: Notify::new(),

@@ -51,7 +51,7 @@ pub(crate) enum InterestFrame {
     Snapshot { version: u64, part: u32, last: bool, entries: Vec<Arc<str>> },
     /// What changed from version `from` to `from + 1`.
     Delta { from: u64, added: Vec<Arc<str>>, removed: Vec<Arc<str>> },
-    /// Acknowledges all announcements up to `version`. Version 0 precedes a report of `hub::unsent`.
+    /// Acknowledges all announcements up to `version`. Version 0 precedes a notice of `hub::unsent`.
     Ack { version: u64 },
     /// Requests a snapshot.
     SnapshotRequest,
@@ -425,6 +425,14 @@ impl PeerInterest {
         match pattern.as_topic() {
             Some(topic) => self.wants(topic.as_str()),
             None => self.is_coarse() || self.patterns.get(pattern).is_some(),
+        }
+    }
+
+    /// Whether the peer has announced `pattern` itself.
+    pub(crate) fn lists(&self, pattern: &Pattern) -> bool {
+        match pattern.as_topic() {
+            Some(topic) => self.topics.contains(&topic),
+            None => self.patterns.get(pattern).is_some(),
         }
     }
 

@@ -16,7 +16,10 @@ use purlin_core::{Instant, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    hub::{Hub, Tables, unsent::CARRIER},
+    hub::{
+        Hub, Tables,
+        unsent::{CARRIER, Notice},
+    },
     plumtree::{Body, Members, tag},
     wire::Tree,
 };
@@ -30,8 +33,8 @@ const FAREWELL_WITHIN: Duration = Duration::from_secs(2);
 const RELAYED_FAREWELL_WITHIN: Duration = Duration::from_secs(5);
 
 /// What a member has sent until its end.
-#[derive(Debug, Serialize, Deserialize)]
-struct Summary {
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Summary {
     /// The number of its last wide message. 0 without the overlay.
     last_wide: u64,
     /// The nodes that it reaches, by their tags. `None` if it has published nothing.
@@ -99,7 +102,7 @@ impl Tables {
         self.endings.entry(node.clone()).or_default().is_earlier_release = true;
     }
 
-    fn is_earlier_release(&self, node: &NodeId) -> bool {
+    pub(super) fn is_earlier_release(&self, node: &NodeId) -> bool {
         let peer = self.peers.get(node).or_else(|| Some(&self.down.get(node)?.1));
         peer.is_some_and(|peer| peer.link.is_earlier_release())
             || self.endings.get(node).is_some_and(|it| it.is_earlier_release)
@@ -109,12 +112,14 @@ impl Tables {
 impl Hub {
     /// Sends the last gaps, the farewells and the summary. No message may be published afterwards.
     pub(super) fn send_farewells(&self) {
+        let now = self.clock.now();
         self.maintain_links();
         let (mut receivers, mut connected) = (BTreeMap::new(), Vec::new());
         {
             let tables = self.tables.read();
             // A node with a pending report is omitted, so that it assumes a gap.
-            for (node, peer) in tables.peers.iter().filter(|it| !tables.unsent.contains_key(it.0)) {
+            let is_pending = |node| tables.reports.get(node).is_some_and(|it| it.is_pending(now));
+            for (node, peer) in tables.peers.iter().filter(|it| !is_pending(it.0)) {
                 let version = tables.interest(peer).applied();
                 let needs_farewell = peer.link.may_lack_messages();
                 receivers.insert(tag(node), Receiver { version, needs_farewell });
@@ -131,9 +136,7 @@ impl Hub {
         };
         let has_published = self.totals.published.load(Ordering::Relaxed) > 0;
         let summary = Summary { last_wide, receivers: has_published.then_some(receivers) };
-        // An empty report precedes the summary.
-        let frame = postcard::to_extend(&(0u8, &summary), CARRIER.encode());
-        let frame = frame.expect("integers always encode");
+        let frame = Notice::Summary(summary.clone()).encode();
         let sent = connected.iter().filter(|link| link.port.send_interest(&frame).is_ok());
         if sent.take(recipients).count() < RELAYS && self.relay.is_on() {
             // Neighbours of an earlier release forward this, unless they have already dropped their links.
@@ -147,12 +150,11 @@ impl Hub {
     }
 
     /// Handles the summary that `from` has sent.
-    pub(super) fn on_summary(&self, from: &NodeId, summary: &[u8]) {
-        let Ok(summary) = postcard::from_bytes::<Summary>(summary) else { return };
-        self.apply_summary(from, &summary);
+    pub(super) fn on_summary(&self, from: &NodeId, summary: &Summary) {
+        self.apply_summary(from, summary);
         // This leave may just have switched the overlay off.
         if self.relay.is_active() {
-            self.broadcast_summary(from, &summary);
+            self.broadcast_summary(from, summary);
         }
     }
 

@@ -131,7 +131,7 @@ impl Hub {
                 }
                 self.announce.notify_one();
             }
-            InterestFrame::Ack { version: 0 } => self.on_unsent(from, bytes),
+            InterestFrame::Ack { version: 0 } => self.on_notice(from, bytes),
             InterestFrame::Ack { version } => {
                 self.announcer.lock().known(now, from, version);
                 self.settled.notify_waiters();
@@ -148,7 +148,7 @@ impl Hub {
                 let link = Arc::clone(&entry.link);
                 self.apply_update(&applied, was_relayed != tables.uses_relayed(from));
                 drop(tables);
-                self.send_unsent();
+                self.send_report(from);
                 if let Some(reply) = applied.reply {
                     // If this send fails, the peer announces again or this node repeats the request.
                     link.send_interest(&reply);
@@ -184,7 +184,7 @@ impl Hub {
             match tables.down.remove(node) {
                 Some((since, peer)) => {
                     if self.note_missed_wide(&peer, tables.relayed.get(node), since) {
-                        self.note_all_unsent(tables.unsent.entry(node.clone()).or_default());
+                        self.note_all_unsent(tables.reports.entry(node.clone()).or_default());
                     }
                     self.resume_peer(peer, port)
                 }

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use purlin_core::{Incarnation, NodeId, NodeName, WallTime};
 
-use crate::hub::{Hub, Tables};
+use crate::hub::{Hub, Tables, unsent::Missed};
 
 /// In a report of unsent messages, this precedes the incarnation. No pattern has a control character.
 const PREFIX: char = '\0';
@@ -40,7 +40,7 @@ impl Hub {
     /// Notes the reachable members. In a full mesh, queues a report for each new one. Call it when the view has
     /// changed.
     pub(super) fn note_incarnations(&self) {
-        let Tables { members, predecessors, unsent, .. } = &mut *self.tables.write();
+        let Tables { members, predecessors, reports, .. } = &mut *self.tables.write();
         let Predecessors { own, known } = predecessors;
         if known.len() > members.all().count() + FORMER_MEMBERS_MAX {
             let mut before = std::mem::take(known);
@@ -54,7 +54,8 @@ impl Hub {
             *last = [last[1], node.incarnation];
             if let Some((incarnation, ran_until)) = own.filter(|_| !self.relay.is_on()) {
                 let text = format!("{PREFIX}{}", incarnation.0).into();
-                unsent.entry(node.clone()).or_default().insert(text, ran_until.as_millis());
+                let missed = Missed::until(ran_until.as_millis());
+                reports.entry(node.clone()).or_default().queued.insert(text, missed);
             }
         }
     }

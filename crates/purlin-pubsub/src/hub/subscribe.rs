@@ -37,9 +37,12 @@ impl Hub {
         }
         // Register before announcing, so that a peer's first message finds the subscription.
         let entry = self.list(&inbox);
-        if self.announcer.lock().subscribed(&inbox.pattern) {
+        let mut announcer = self.announcer.lock();
+        inbox.announced_after.store(announcer.version(), Ordering::Relaxed);
+        if announcer.subscribed(&inbox.pattern) {
             self.announce.notify_one();
         }
+        drop(announcer);
         let subscription = Subscription::new(inbox, Arc::clone(self), entry);
         // A concurrent shutdown may have missed this subscription.
         if self.closed.load(Ordering::Acquire) {

@@ -5,7 +5,10 @@
 //! pattern, it reports the age of its last matching message. The subscriber's node compares that with the
 //! age of each subscription, which needs no agreement between their clocks.
 //!
-//! The report follows an acknowledgement of version 0 in one frame. Earlier releases ignore both parts.
+//! A topic can also have missed messages before a pattern that covers it arrived. So the publisher keeps the
+//! last report for a pattern, and applies it to the topics that follow.
+//!
+//! A report is repeated until it is confirmed, because the connection often ends with the partition.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -14,9 +17,10 @@ use std::{
 };
 
 use purlin_core::{Instant, NodeId};
+use serde::{Deserialize, Serialize};
 
 use crate::{
-    hub::{Hub, Tables, predecessor},
+    hub::{Hub, Tables, farewell::Summary, predecessor},
     inbox::Inbox,
     interest::InterestFrame,
     pattern::Pattern,
@@ -30,12 +34,70 @@ const REPAIRED_WITHIN: Duration = Duration::from_secs(10);
 const COMPARISONS_MAX: usize = 4_096;
 /// The most entries in one frame.
 const ENTRIES_MAX: usize = 100;
+const REPEAT_AFTER: Duration = Duration::from_millis(900);
 /// In a report, this stands for every subscription. It is no valid pattern.
 const EVERY_SUBSCRIPTION: &str = "";
 pub(super) const CARRIER: InterestFrame = InterestFrame::Ack { version: 0 };
 
-/// The wall time in milliseconds of the last message for each topic or pattern.
-pub(super) type Unsent = BTreeMap<Arc<str>, u64>;
+/// Follows [`CARRIER`] in one frame. Earlier releases ignore both parts.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Notice<'a> {
+    /// Each entry has a topic or pattern, the age of its last message in milliseconds, and [`Missed::known`].
+    Report {
+        number: u64,
+        #[serde(borrow)]
+        entries: Vec<(&'a str, u64, u64)>,
+    },
+    Confirmation {
+        number: u64,
+    },
+    Summary(Summary),
+}
+
+impl Notice<'_> {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        postcard::to_extend(self, CARRIER.encode()).expect("strings and integers always encode")
+    }
+}
+
+/// The reports to and from one node.
+#[derive(Debug, Default)]
+pub(super) struct Reports {
+    /// The entries of the next reports, by topic or pattern.
+    pub(super) queued: BTreeMap<Arc<str>, Missed>,
+    /// The entries of the last report, until it is confirmed.
+    unconfirmed: Vec<(Arc<str>, Missed)>,
+    /// The number of that report, and when it was last sent.
+    number: u64,
+    sent_at: Option<Instant>,
+    /// The number of the last report from the node.
+    received: u64,
+    /// What the node may have missed before its last pattern arrived.
+    before_patterns: Missed,
+}
+
+impl Reports {
+    /// Whether the node may lack a report that was sent before `now`, or has not been sent.
+    pub(super) fn is_pending(&self, now: Instant) -> bool {
+        let is_in_transit = self.sent_at.is_some_and(|it| it >= now);
+        !self.queued.is_empty() || !(self.unconfirmed.is_empty() || is_in_transit)
+    }
+}
+
+/// The messages that a node was not sent.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) struct Missed {
+    /// The wall time of the last one in milliseconds. 0 if there was none.
+    last_ms: u64,
+    /// The subscriptions up to this version of the node's interest have missed nothing.
+    known: u64,
+}
+
+impl Missed {
+    pub(super) fn until(last_ms: u64) -> Self {
+        Self { last_ms, known: 0 }
+    }
+}
 
 /// The recent versions of this node's interest, and when each was announced.
 #[derive(Debug, Default)]
@@ -72,28 +134,42 @@ impl Hub {
         else {
             return;
         };
+        let Tables { peers, down, relayed, reports, .. } = tables;
+        let peer = peers.get(node).or_else(|| Some(&down.get(node)?.1));
+        let known =
+            Vec::from_iter(peer.map(|it| &it.interest).into_iter().chain(relayed.get(node)));
+        let applied = known.iter().map(|it| it.applied()).max().unwrap_or(0);
+        // A snapshot can replace known entries with `**`, or the reverse. A delta has only new ones.
+        let version = if matches!(frame, InterestFrame::Snapshot { .. }) { applied } else { 0 };
+        let Reports { queued, before_patterns, .. } = reports.entry(node.clone()).or_default();
+        let before = *before_patterns;
         let mut comparisons = 0;
         for pattern in entries.iter().filter_map(|it| Pattern::parse(it).ok()) {
-            let peer = tables.peers.get(node).or_else(|| Some(&tables.down.get(node)?.1));
-            let mut known = peer.map(|it| &it.interest).into_iter().chain(tables.relayed.get(node));
-            if known.any(|interest| interest.covers(&pattern)) {
+            let is_covered = known.iter().any(|it| it.covers(&pattern));
+            if known.iter().any(|it| it.lists(&pattern)) || (is_covered && before.last_ms == 0) {
                 continue;
             }
-            let last = self.last_direct_ms(&pattern, &mut comparisons);
-            let noted = tables.unsent.get(node).map_or(0, Unsent::len);
-            if last > 0 && noted < self.limits.interest_max.get() {
-                tables
-                    .unsent
-                    .entry(node.clone())
-                    .or_default()
-                    .insert(Arc::clone(pattern.text()), last);
+            let mut missed = Missed::until(self.last_direct_ms(&pattern, &mut comparisons));
+            if is_covered {
+                missed.last_ms = missed.last_ms.min(before.last_ms);
+                missed.known = version.min(before.known);
+            } else if pattern.as_topic().is_none() && missed.last_ms > 0 {
+                let last_ms = before_patterns.last_ms.max(missed.last_ms);
+                *before_patterns = Missed { last_ms, known: applied };
+                if pattern == Pattern::everything() {
+                    missed.known = version;
+                }
+            }
+            if missed.last_ms > 0 && queued.len() < self.limits.interest_max.get() {
+                queued.insert(Arc::clone(pattern.text()), missed);
             }
         }
     }
 
     /// Notes that any subscription of a node may have missed a message.
-    pub(super) fn note_all_unsent(&self, unsent: &mut Unsent) {
-        unsent.insert(EVERY_SUBSCRIPTION.into(), self.clock.wall().as_millis());
+    pub(super) fn note_all_unsent(&self, reports: &mut Reports) {
+        let missed = Missed::until(self.clock.wall().as_millis());
+        reports.queued.insert(EVERY_SUBSCRIPTION.into(), missed);
     }
 
     /// As [`Hub::note_unsent`]. A report needs a connection, so it is omitted for a timely announcement.
@@ -126,48 +202,96 @@ impl Hub {
         self.registry.last_direct_ms_where(|topic| pattern.matches(topic.as_str()))
     }
 
-    /// Sends the reports. Those for members that are down are kept. Call it every second.
-    pub(super) fn send_unsent(&self) {
-        let nodes = Vec::from_iter(self.tables.read().unsent.keys().cloned());
-        for node in nodes {
-            let mut tables = self.tables.write();
-            let Some(link) = tables.peers.get(&node).map(|it| Arc::clone(&it.link)) else {
-                if !tables.members.contains(&node) {
-                    tables.unsent.remove(&node);
-                }
-                continue;
-            };
-            let mut unsent = Vec::from_iter(tables.unsent.remove(&node).unwrap_or_default());
-            drop(tables);
-            if !link.port.is_up() {
-                link.note_dial();
-            }
-            let now = self.clock.wall().as_millis();
-            let parts = unsent.chunks(ENTRIES_MAX).take_while(|part| {
-                let ages = Vec::from_iter(
-                    part.iter().map(|(text, last)| (text, now.saturating_sub(*last))),
-                );
-                let frame = postcard::to_extend(&ages, CARRIER.encode());
-                link.port.send_interest(&frame.expect("strings and integers always encode")).is_ok()
+    /// Sends the reports that are due. Those for nodes that are down are kept. Call it every second.
+    pub(super) fn send_reports(&self) {
+        let nodes = {
+            let Tables { peers, down, members, reports, .. } = &mut *self.tables.write();
+            reports.retain(|node, _| {
+                peers.contains_key(node) || down.contains_key(node) || members.contains(node)
             });
-            let sent = parts.map(<[_]>::len).sum();
-            if sent < unsent.len() {
-                self.tables.write().unsent.entry(node).or_default().extend(unsent.split_off(sent));
+            let is_due = |it: &Reports| !it.queued.is_empty() || !it.unconfirmed.is_empty();
+            Vec::from_iter(reports.iter().filter(|it| is_due(it.1)).map(|it| it.0.clone()))
+        };
+        nodes.iter().for_each(|node| self.send_report(node));
+    }
+
+    /// Repeats the last report to `node` if its confirmation is overdue, or sends the next one.
+    pub(super) fn send_report(&self, node: &NodeId) {
+        let (now, now_ms) = (self.clock.now(), self.clock.wall().as_millis());
+        let mut tables = self.tables.write();
+        let Some(link) = tables.peers.get(node).map(|it| Arc::clone(&it.link)) else { return };
+        let never_confirms = tables.is_earlier_release(node);
+        let Some(reports) = tables.reports.get_mut(node) else { return };
+        if reports.sent_at.is_some_and(|it| now < it + REPEAT_AFTER) {
+            return;
+        }
+        // A peer that has just connected also counts as an earlier release, so it gets one attempt.
+        if reports.sent_at.take().is_some() && never_confirms && link.port.is_up() {
+            reports.queued.clear();
+            reports.unconfirmed.clear();
+        }
+        if reports.unconfirmed.is_empty() {
+            let next = std::iter::from_fn(|| reports.queued.pop_first()).take(ENTRIES_MAX);
+            reports.unconfirmed.extend(next);
+            if reports.unconfirmed.is_empty() {
+                return;
+            }
+            reports.number += 1;
+        }
+        let entries = reports.unconfirmed.iter();
+        let entries =
+            entries.map(|(text, it)| (&**text, now_ms.saturating_sub(it.last_ms), it.known));
+        let frame = Notice::Report { number: reports.number, entries: entries.collect() }.encode();
+        if !link.port.is_up() {
+            link.note_dial();
+        }
+        reports.sent_at = link.port.send_interest(&frame).is_ok().then_some(now);
+    }
+
+    /// Handles the notice in `frame`.
+    pub(super) fn on_notice(&self, from: &NodeId, frame: &[u8]) {
+        let Ok((_, notice)) = postcard::from_bytes::<(InterestFrame, Notice<'_>)>(frame) else {
+            return;
+        };
+        match notice {
+            Notice::Summary(summary) => self.on_summary(from, &summary),
+            Notice::Confirmation { number } => {
+                let mut tables = self.tables.write();
+                if let Some(reports) = tables.reports.get_mut(from).filter(|it| it.number == number)
+                {
+                    (reports.unconfirmed, reports.sent_at) = (Vec::new(), None);
+                }
+                drop(tables);
+                self.send_report(from);
+            }
+            Notice::Report { number, entries } => {
+                let mut tables = self.tables.write();
+                let received = &mut tables.reports.entry(from.clone()).or_default().received;
+                let is_repeat = std::mem::replace(received, number) == number;
+                let link = tables.peers.get(from).map(|it| Arc::clone(&it.link));
+                drop(tables);
+                if !is_repeat {
+                    self.apply_report(from, entries);
+                }
+                // If this fails, the report is repeated.
+                _ = link.map(|it| it.port.send_interest(&Notice::Confirmation { number }.encode()));
             }
         }
     }
 
-    /// Handles the report in `frame`. The number of missed messages is unknown, so each gap is 1.
-    pub(super) fn on_unsent(&self, from: &NodeId, frame: &[u8]) {
-        let report = postcard::take_from_bytes::<(InterestFrame, Vec<(&str, u64)>)>(frame);
-        let Ok(((_, ages), rest)) = report else { return };
-        self.on_summary(from, rest);
-        for (text, age_ms) in ages {
+    /// The number of missed messages is unknown, so each gap is 1.
+    fn apply_report(&self, from: &NodeId, entries: Vec<(&str, u64, u64)>) {
+        let (is_coarse, everything) = (self.announcer.lock().is_coarse(), Pattern::everything());
+        for (text, age_ms, known) in entries {
             let age = Duration::from_millis(age_ms);
-            let notify = |inbox: &Arc<Inbox>| self.report_unsent(inbox, age);
+            let notify = |inbox: &Arc<Inbox>| {
+                if inbox.announced_after.load(Ordering::Relaxed) >= known {
+                    self.report_unsent(inbox, age);
+                }
+            };
             if let Some(predecessor) = predecessor::parse(text) {
                 self.on_predecessor(from, predecessor, age);
-            } else if text == EVERY_SUBSCRIPTION {
+            } else if text == EVERY_SUBSCRIPTION || (is_coarse && text == &**everything.text()) {
                 self.inboxes().iter().for_each(notify);
             } else if let Some(slot) = self.registry.get(text) {
                 slot.subscribers.for_each(notify);

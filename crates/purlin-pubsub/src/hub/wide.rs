@@ -271,7 +271,7 @@ impl Hub {
         let links: Vec<_> =
             self.tables.read().peers.values().map(|peer| Arc::clone(&peer.link)).collect();
         links.iter().for_each(|link| link.maintain());
-        self.send_unsent();
+        self.send_reports();
     }
 
     /// `None` on a node that follows no membership, where all messages are direct.

@@ -61,6 +61,38 @@ fn a_subscription_gets_a_gap_from_a_node_that_has_started_in_a_partition() {
 }
 
 #[test]
+fn a_subscription_gets_a_gap_if_a_wider_one_was_announced_late_too() {
+    for cut_off_for in [ms(0), secs(20)] {
+        for mut world in clusters() {
+            world.isolate("a").run_for(cut_off_for).unwrap();
+            let all = ["t/**", "t/missed", "t/quiet"]
+                .map(|it| subscribe(world.run_for(ms(50)).unwrap(), it));
+            publish(world.run_for(ms(100)).unwrap(), "t/missed", ms(1_200));
+            world.heal().run_for(secs(30)).unwrap();
+            assert_eq!(all.map(|it| it.lagged()), [1, 1, 0], "after {cut_off_for:?}");
+        }
+    }
+}
+
+#[test]
+fn a_node_with_too_many_topics_to_announce_gives_a_gap_only_to_its_late_subscriptions() {
+    for mut world in clusters() {
+        let known = subscribe(&world, "known");
+        world.run_for(secs(2)).unwrap().isolate("a").run_for(secs(20)).unwrap();
+        let topics = 0..purlin::pubsub::Limits::default().interest_max.get();
+        let mut late = Vec::from_iter(topics.map(|it| subscribe(&world, &format!("t/{it}"))));
+        publish(world.run_for(ms(100)).unwrap(), "t/0", secs(5));
+        world.heal().run_for(secs(30)).unwrap();
+        assert_eq!([known.lagged(), late[0].lagged()], [0, 1]);
+
+        publish(&mut world, "known", secs(1));
+        late.clear();
+        world.run_for(secs(5)).unwrap();
+        assert_eq!(known.lagged(), 0, "after the node has announced its topics again");
+    }
+}
+
+#[test]
 fn a_pattern_gets_a_gap_for_a_topic_of_which_it_has_received_no_message() {
     for mut world in clusters() {
         let subscription = subscribe(&world, "missed/*");
@@ -82,11 +114,14 @@ fn a_subscription_that_is_announced_in_time_gets_no_gap() {
 
 #[test]
 fn a_subscription_gets_a_gap_from_a_partition_that_ends_before_a_member_is_down() {
-    for mut world in clusters() {
-        let subscription = subscribe(world.isolate("a"), "missed");
-        publish(world.run_for(ms(100)).unwrap(), "missed", ms(1_400));
-        world.heal().run_for(secs(30)).unwrap();
-        assert_eq!(subscription.lagged(), 1);
+    // At some of these times, only one side has closed the connection.
+    for ends_after in (1_300..=1_400).step_by(25) {
+        for mut world in clusters() {
+            let subscription = subscribe(world.isolate("a").run_for(ms(50)).unwrap(), "missed");
+            publish(world.run_for(ms(100)).unwrap(), "missed", ms(ends_after));
+            world.heal().run_for(secs(30)).unwrap();
+            assert_eq!(subscription.lagged(), 1, "after {ends_after} ms");
+        }
     }
 }
 
