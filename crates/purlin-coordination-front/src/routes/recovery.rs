@@ -121,8 +121,11 @@ async fn recover_all(
     for round in 1.. {
         let mut steps = Box::pin(steps_of(&context, &catalogue, &survey)).await;
         steps.retain(|step| !reports.discards_returned_log(step, &survey));
-        let may_act =
-            round <= ROUNDS_MAX && check_lost(context.host(), &survey, &steps, &lost).is_ok();
+        if let Err(refusal) = check_lost(context.host(), &survey, &steps, &lost) {
+            reports.add_refusal(&survey, &steps, &refusal.document().detail);
+            break;
+        }
+        let may_act = round <= ROUNDS_MAX;
         let failures = if may_act { Some(catalogue.recover(&steps).await) } else { None };
         reports.add_round(&survey, &steps, failures.as_ref());
         let may_change = reports.is_done(MAIN) && !steps.is_empty() && round < WRITE_BACK_ROUNDS;

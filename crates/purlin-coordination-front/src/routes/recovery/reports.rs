@@ -50,17 +50,7 @@ impl Reports {
         steps: &[Step],
         failures: Option<&BTreeMap<String, (String, bool)>>,
     ) {
-        self.find_returned(survey);
-        // An unfinished step that is no longer needed has taken effect after all, or its group did not need it.
-        self.groups.retain(|group, (report, before)| {
-            let is_needed =
-                |it: &Step| it.group == *group && !matches!(it.remedy, Remedy::Working(_));
-            if report.done || steps.iter().any(is_needed) {
-                return true;
-            }
-            (report.done, report.problem) = (true, None);
-            report.action == "abandon" || recoveries(survey, group) > *before
-        });
+        self.finish_unneeded(survey, steps);
         for step in steps {
             let problem = failures.and_then(|it| it.get(&step.group)).map(|(text, _)| text.clone());
             let done = failures.is_some()
@@ -75,6 +65,31 @@ impl Reports {
                 false => *known = now,
             }
         }
+    }
+
+    /// Records why `steps` were refused. They take a silent node for lost, so their findings are omitted.
+    pub(super) fn add_refusal(&mut self, survey: &Survey, steps: &[Step], why: &str) {
+        self.finish_unneeded(survey, steps);
+        for Step { group, .. } in steps {
+            let (action, finding) = ("none".to_owned(), "is left as it is".to_owned());
+            let first = build!(RecoveredGroupReport { group: group.clone(), action, finding });
+            let (known, _) = self.groups.entry(group.clone()).or_insert((first, 0));
+            (known.done, known.problem) = (false, Some(why.to_owned()));
+        }
+    }
+
+    fn finish_unneeded(&mut self, survey: &Survey, steps: &[Step]) {
+        self.find_returned(survey);
+        // An unfinished step that is no longer needed has taken effect after all, or its group did not need it.
+        self.groups.retain(|group, (report, before)| {
+            let is_needed =
+                |it: &Step| it.group == *group && !matches!(it.remedy, Remedy::Working(_));
+            if report.done || steps.iter().any(is_needed) {
+                return true;
+            }
+            (report.done, report.problem) = (true, None);
+            report.action == "abandon" || recoveries(survey, group) > *before
+        });
     }
 
     /// Lists the groups, `main` first, and then the lost nodes that have returned.
@@ -273,6 +288,17 @@ mod tests {
     #[test]
     fn a_group_that_regains_its_majority_before_its_step_is_not_reported() {
         assert_eq!(actions(true, vec![voter(1), voter(2)]), [""; 0]);
+    }
+
+    #[test]
+    fn a_refused_step_does_not_replace_what_was_recovered() {
+        let (first, later) = (survey(vec![voter(1)]), survey(vec![voter(2)]));
+        let mut reports = Reports::new(&first, &[node(3)].into());
+        reports.add_round(&first, &first.recovery(), Some(&BTreeMap::new()));
+        reports.add_refusal(&later, &later.recovery(), "no reply from n1");
+        let main = &reports.finish(&later)[0];
+        assert_eq!((main.node.as_deref(), main.done), (Some("n1"), false));
+        assert_eq!(main.problem.as_deref(), Some("no reply from n1"));
     }
 
     #[test]
