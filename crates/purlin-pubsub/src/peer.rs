@@ -373,7 +373,11 @@ impl PeerLink {
             None if has_capacity => drop(gaps.insert(topic.clone(), 1)),
             // The numbers of the gap frames that follow reveal this loss.
             None if self.is_numbered() => self.counts.ledger.lock().record(topic, 1),
-            None => {}
+            // The next count does.
+            None => {
+                self.counts.sent_count.add_topic(topic);
+                self.counts.sent_count.add(1);
+            }
         }
         self.counts.gaps_count.store(gaps.len(), Ordering::Relaxed);
     }

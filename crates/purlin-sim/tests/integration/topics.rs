@@ -104,6 +104,18 @@ fn a_pattern_gets_a_gap_for_a_topic_of_which_it_has_received_no_message() {
 }
 
 #[test]
+fn a_subscription_gets_a_gap_if_its_node_has_missed_too_many_topics_to_count() {
+    for mut world in clusters() {
+        let [_all, last] = ["t/*", "t/last"].map(|it| subscribe(&world, it));
+        world.run_for(secs(2)).unwrap().isolate("a").run_for(secs(20)).unwrap();
+        (0..5_000).for_each(|it| publish(&mut world, &format!("t/{it}"), ms(0)));
+        publish(&mut world, "t/last", secs(1));
+        world.heal().run_for(secs(30)).unwrap();
+        assert!(last.lagged() > 0);
+    }
+}
+
+#[test]
 fn a_subscription_that_is_announced_in_time_gets_no_gap() {
     for mut world in clusters() {
         let subscription = subscribe(&world, "busy");
