@@ -98,6 +98,8 @@ pub(crate) const PREFIX: &str = "raft/catalogue/";
 const VERSION_KEY: &str = "raft/catalogue/version";
 /// Written by a recovery of `main`. Its value is the revision to which `main` then jumps.
 const RECOVERED_KEY: &str = "raft/catalogue/recovered";
+/// Written by a recovery of `main`. Its value is a record without members, which counts the recoveries.
+const RECOVERIES_KEY: &str = "raft/catalogue/recoveries";
 /// The Unix time in milliseconds at which the last recovery of any group was announced.
 const ANNOUNCED_KEY: &str = "raft/catalogue/announced";
 /// The Unix time in milliseconds at which `main` first changed its members. Absent if no first voter

@@ -82,10 +82,18 @@ pub(super) fn stopped(responder: Responder) {
 }
 
 impl Engine {
-    /// Answers one message of another member. Runs on the reader task of its connection.
-    pub(crate) fn receive(&self, kind: wire::Kind, body: &[u8], mut request: RawRequest<'_, '_>) {
+    /// Answers one message of another member. Runs on the reader task of its connection. A log that `is_replaced`
+    /// only compares the epochs.
+    pub(crate) fn receive(
+        &self,
+        kind: wire::Kind,
+        body: &[u8],
+        mut request: RawRequest<'_, '_>,
+        is_replaced: bool,
+    ) {
         let Some(responder) = request.responder.take() else { return };
-        if let Err((decode_error, responder)) = self.handle_message(kind, &request, body, responder)
+        if let Err((decode_error, responder)) =
+            self.handle_message(kind, &request, body, is_replaced, responder)
         {
             responder.reject(&Rejection::new(decode_error.to_string()));
         }
@@ -96,6 +104,7 @@ impl Engine {
         kind: wire::Kind,
         request: &RawRequest<'_, '_>,
         body: &[u8],
+        is_replaced: bool,
         responder: Responder,
     ) -> Result<(), (DecodeError, Responder)> {
         let engine = self.clone();
@@ -108,7 +117,7 @@ impl Engine {
             responder.reject(&Rejection::here("the addressed log is no longer on this node"));
             return Ok(());
         }
-        if !self.check_epoch(epoch, Some(request.peer)) {
+        if !self.check_epoch(epoch, Some(request.peer)) || is_replaced {
             responder
                 .reject(&Rejection::here("a recovery has excluded the sender's or receiver's log"));
             return Ok(());

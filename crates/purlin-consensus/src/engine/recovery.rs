@@ -134,7 +134,7 @@ impl Engine {
         metrics.membership_config.membership().voter_ids().any(|voter| voter == log)
     }
 
-    pub(super) fn epoch(&self) -> Epoch {
+    pub(crate) fn epoch(&self) -> Epoch {
         self.0.recovery_state.lock().epoch
     }
 

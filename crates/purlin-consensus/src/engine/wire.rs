@@ -232,11 +232,11 @@ pub(super) fn put_append(
 /// Precedes the header of a request whose sender knows of a recovery. No group's name has this hash.
 pub(crate) const RECOVERY_PREFIX: u64 = 0;
 
-/// Returns the recovery that a request names, or 0, and the bytes from its header on.
-pub(crate) fn take_recovery(bytes: &[u8]) -> (u64, &[u8]) {
+/// Returns the recovery that a request names and the recoveries of its group, or 0, and the bytes from its header on.
+pub(crate) fn take_recovery(bytes: &[u8]) -> ((u64, u32), &[u8]) {
     match postcard::take_from_bytes::<u64>(bytes) {
-        Ok((RECOVERY_PREFIX, rest)) => postcard::take_from_bytes(rest).unwrap_or((0, bytes)),
-        _ => (0, bytes),
+        Ok((RECOVERY_PREFIX, rest)) => postcard::take_from_bytes(rest).unwrap_or(((0, 0), bytes)),
+        _ => ((0, 0), bytes),
     }
 }
 

@@ -10,6 +10,9 @@
 //! | a command of a node that started after the recovery | repeated |
 //! | any other command | fails, because it may depend on lost writes |
 //!
+//! The reverse also happens: lost voters return with their old majority, and reach no recovered log. So a request
+//! also says how often the catalogue records that its group was recovered, and an older log refuses it.
+//!
 //! A recovery is identified by the Unix time of its announcement in milliseconds. 0 stands for none.
 
 use std::sync::{
@@ -20,6 +23,7 @@ use std::sync::{
 use purlin_net::rpc::{CallError, Rejection};
 
 use super::{GroupState, Role};
+use crate::engine::Engine;
 
 /// The text of a refusal, before the recovery. Nodes parse it, so it must not change.
 const REFUSAL: &str = "the request was made before the recovery at ";
@@ -86,6 +90,24 @@ impl GroupState {
             required if known < required => Err(Rejection::new(format!("{REFUSAL}{required}"))),
             _ => Ok(()),
         }
+    }
+
+    /// Returns how often this group was recovered, according to this node's catalogue.
+    pub(super) fn recorded_recoveries(&self) -> u32 {
+        self.registrar.get().map_or(0, |it| it.recoveries(&self.name))
+    }
+
+    /// Whether the log of `engine` has missed a recovery, according to another node's request.
+    pub(crate) fn is_older_than(&self, engine: &Engine, known: u64, recoveries: u32) -> bool {
+        // The latest recovery can have a lower count, if it has continued from an old log.
+        let own = engine.epoch().recoveries;
+        own < recoveries && (own == 0 || known > self.recoveries.last()) && !engine.is_blank()
+    }
+
+    /// As [`GroupState::is_older_than`], according to this node's catalogue. Such a log is not excluded,
+    /// because it may be the last copy.
+    pub(crate) fn is_replaced(&self, engine: &Engine) -> bool {
+        self.recoveries.last() > 0 && self.is_older_than(engine, 0, self.recorded_recoveries())
     }
 
     /// Lets the commands of a working group continue through the coming `recovery` of other groups.

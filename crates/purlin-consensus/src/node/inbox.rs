@@ -57,7 +57,7 @@ impl RawHandler for Inbox {
                 responder.reject(&Rejection::here(why));
             }
         };
-        let (recovery, message) = wire::take_recovery(request.body);
+        let ((recovery, recoveries), message) = wire::take_recovery(request.body);
         let (head, body) = match wire::take_header(message) {
             Ok(taken) => taken,
             Err(error) => return reject(&mut request, error.to_string()),
@@ -99,7 +99,12 @@ impl RawHandler for Inbox {
             return reject(&mut request, format!("no group {:016x} here", head.group));
         };
         let is_command = matches!(self.kind, RequestKind::Propose);
-        if (is_command || matches!(self.kind, RequestKind::Query | RequestKind::Index))
+        let uses_state = is_command || matches!(self.kind, RequestKind::Query | RequestKind::Index);
+        if uses_state && recoveries > 0 && group_state.is_older_than(&engine, recovery, recoveries)
+        {
+            return reject(&mut request, "the group was recovered without this log".to_owned());
+        }
+        if uses_state
             && request.peer.supports(Capabilities::RECOVERIES)
             && let Err(rejection) = group_state.check_recovery(recovery, is_command)
         {
@@ -111,7 +116,9 @@ impl RawHandler for Inbox {
             {
                 reject(&mut request, "this member is resuming from a pause".to_owned());
             }
-            RequestKind::Member(kind) => engine.receive(kind, body, request),
+            RequestKind::Member(kind) => {
+                engine.receive(kind, body, request, group_state.is_replaced(&engine))
+            }
             RequestKind::Propose => {
                 let body = body.to_vec();
                 engine.serve(request, async move |engine| {

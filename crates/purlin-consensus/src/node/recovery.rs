@@ -229,7 +229,8 @@ impl Raft {
         engine: &Engine,
         damaged: &BTreeSet<NodeName>,
     ) -> Result<Recovery, ManageError> {
-        let configured = &self.group_state(name)?.voters;
+        let group_state = self.group_state(name)?;
+        let configured = &group_state.voters;
         let mut voters = engine.status().voters;
         let mut reported = self.identify_all(engine, &(&voters | configured), PROBE_TIMEOUT).await;
         let has_others = reported
@@ -244,7 +245,7 @@ impl Raft {
         let local = engine.identity(engine.id());
         let votes = |log| engine.votes(log);
         if let Some(why) = refusal_reason(name, &local, &reported, voters.len(), votes, |logs| {
-            engine.can_elect(logs)
+            engine.can_elect(logs) && !group_state.is_replaced(engine)
         }) {
             return Err(ManageError::Refused(why));
         }

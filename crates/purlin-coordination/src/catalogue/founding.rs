@@ -20,7 +20,8 @@ use purlin_core::NodeName;
 use purlin_host::{Alarm, BoxFuture, GroupMembers};
 
 use super::{
-    ANNOUNCED_KEY, Catalogue, Inner, MAIN, RECOVERED_KEY, VERSION_KEY, Wanted, Write,
+    ANNOUNCED_KEY, Catalogue, Inner, MAIN, RECOVERED_KEY, RECOVERIES_KEY, VERSION_KEY, Wanted,
+    Write,
     copy::{Entries, LocalCopy},
     plan::Names,
     put,
@@ -128,8 +129,12 @@ impl Registrar for Hooks {
     }
 
     fn recoveries(&self, group: &str) -> u32 {
-        let copy = self.0.upgrade().map(|inner| Catalogue(inner).copy());
-        copy.and_then(|it| Some(it.groups.get(group)?.position.0)).unwrap_or(0)
+        let Some(catalogue) = self.0.upgrade().map(Catalogue) else { return 0 };
+        let copy = catalogue.copy();
+        let of_main = copy.value(RECOVERIES_KEY).filter(|_| group == MAIN).and_then(Record::decode);
+        let record = of_main.as_ref().or_else(|| copy.groups.get(group));
+        let is_recovered = |it: &&Record| it.position.0 > 0 && !it.is_foreign(&catalogue.history());
+        record.filter(is_recovered).map_or(0, |it| it.position.0)
     }
 
     /// Tokens and revisions grow more slowly than the time in microseconds, so that time is above all
@@ -144,11 +149,20 @@ impl Registrar for Hooks {
         let mark = Command::Txn { txn: Txn { then, ..Txn::default() } };
         let announced = inner.raft.last_recovery().load(Ordering::Relaxed).to_string();
         let mut then = vec![put(VERSION_KEY, ""), put(ANNOUNCED_KEY, &announced)];
+        let catalogue = Catalogue(Arc::clone(&inner));
+        // Without a history, a cluster that restores this key from a backup of 0.1.2 would trust it.
+        if let Some(&history) = catalogue.history().first().filter(|_| group == MAIN) {
+            let position = (catalogue.recoveries(MAIN).max(self.recoveries(MAIN)) + 1, 0);
+            then.push(put(
+                RECOVERIES_KEY,
+                &Record { history, position, ..Record::default() }.encode(),
+            ));
+        }
         // A crash right after the recovery must not leave the group with one voter.
         if group == MAIN && inner.is_recovering.load(Ordering::Relaxed) {
             let own = inner.raft.stored_replicas(&[MAIN.to_owned()]).remove(MAIN);
             let voters = own.and_then(|it| it.voters.last().map(Vec::len)).unwrap_or(0);
-            let size = Catalogue(Arc::clone(&inner)).former_size(MAIN, voters);
+            let size = catalogue.former_size(MAIN, voters);
             let wanted = Wanted::growing(size, [inner.me.clone()].into());
             then.push(put(&wanted_key(MAIN), &wanted.encode()));
         }

@@ -32,10 +32,13 @@ const IDLE_PAUSE: Duration = Duration::from_secs(1);
 const FOLLOWER_ROUNDS: u32 = 3;
 /// A member of `main` asks the leader in one of this many rounds, because its removal is not announced.
 const LINEARIZABLE_EVERY: u32 = 10;
+/// For this long after a recovery, a node without a log reads the catalogue in each round.
+const FOLLOWS_RECOVERY_MS: u64 = 120_000;
 const CONFIRM_WITHIN: Duration = Duration::from_millis(300);
 
 impl Catalogue {
-    /// Never returns. A node without a log reads the catalogue at its start, and then only to get a record that it lacks.
+    /// Never returns. A node without a log reads the catalogue at its start, and then only to get a record that it lacks,
+    /// or after a recovery.
     pub(super) async fn keep(&self, main: &Group<Coordination>) {
         let (mut checks, mut stale_rounds) = (VoteChecks::default(), BTreeMap::new());
         let mut was_read = false;
@@ -50,6 +53,7 @@ impl Catalogue {
                 || !replicas.is_empty()
                 || self.lists_this_node()
                 || self.lacks_used_record()
+                || self.follows_recovery(round)
             {
                 // A member needs no majority to see a change, once it has caught up.
                 let is_member =
@@ -78,6 +82,12 @@ impl Catalogue {
             let is_busy = self.may_use_main() && !self.0.votes.borrow().is_settled();
             sleep(if is_busy { BUSY_PAUSE } else { IDLE_PAUSE }).await;
         }
+    }
+
+    /// Requests name the recorded recoveries of their group, so the copy must stay current once there are any.
+    fn follows_recovery(&self, round: u32) -> bool {
+        let (at, now) = (self.last_recovery(), self.0.rpc.clock().wall().as_millis());
+        at > 0 && (round == 0 || at.abs_diff(now) < FOLLOWS_RECOVERY_MS)
     }
 
     fn lacks_used_record(&self) -> bool {

@@ -149,7 +149,11 @@ impl Survey {
         let lacks_founder = replicas.values().all(|it| it.is_open && it.last.is_none())
             && self.stalled_founders(group, replicas).is_some()
             && record.and_then(Record::first_voter).is_some_and(|it| !self.has_reply(it));
+        // The logs from before a recorded recovery refuse to vote.
+        let is_replaced = record.is_some_and(|it| it.position.0 > 0)
+            && newest.is_some_and(|(_, it)| it.recoveries == 0 && !it.leads);
         let can_elect = !lacks_founder
+            && !is_replaced
             && sets.iter().all(|set| set.iter().filter(exists).count() * 2 > set.len());
         let is_recorded = |node: &NodeName, it: &Replica| {
             record.is_some_and(|record| {

@@ -14,7 +14,7 @@ use purlin::{
 };
 use purlin_sim::{World, ms, secs};
 
-use crate::catalogue::{NAMES, catalogue, names, recover, with_spares};
+use crate::catalogue::{NAMES, catalogue, cluster, names, recover, with_spares};
 
 /// Returns a cluster that `c` has recovered alone. `a` and `b` are stopped, and have their disks.
 fn recovered_on_c() -> World {
@@ -57,6 +57,45 @@ fn a_log_that_a_recovery_has_excluded_gets_no_vote() {
     };
     let refusal = world.on("c", add).unwrap().unwrap_err().to_string();
     assert!(refusal.contains("purlin recover"), "{refusal}");
+}
+
+#[test]
+fn a_node_without_a_log_does_not_use_the_old_majority_after_a_recovery() {
+    let spares = ["d", "e", "f"];
+    let mut world = with_spares(&spares);
+    world.crash("a").crash("b").run_for(secs(10)).unwrap().on("c", recover).unwrap();
+    let main = |node: &Node| node.raft().unwrap().status_of("main").unwrap().voters;
+    let voters = world.run_for(secs(30)).unwrap().at("c", main).unwrap();
+    let other = spares.into_iter().find(|it| voters.is_disjoint(&names(it))).unwrap();
+    voters.iter().for_each(|it| _ = world.crash(it.as_str()));
+    world.restart("a").unwrap().restart("b").unwrap();
+    let is_served = async |node: Node| {
+        let kv = node.kv().unwrap();
+        [kv.get("k").await.is_ok(), kv.put("k", "").await.is_ok()]
+    };
+    assert_eq!(world.run_for(secs(10)).unwrap().on(other, is_served).unwrap(), [false; 2]);
+    world.crash(other).restart(other).unwrap().run_for(secs(10)).unwrap();
+    assert_eq!(world.on(other, is_served).unwrap(), [false; 2], "after a restart");
+    voters.iter().for_each(|it| _ = world.restart(it.as_str()).unwrap());
+    assert_eq!(world.run_for(secs(20)).unwrap().on(other, is_served).unwrap(), [true; 2]);
+}
+
+#[test]
+fn the_old_majority_of_a_recovered_shard_serves_only_after_another_recovery() {
+    let mut world = cluster(|node| node.set("shards.host", "false"));
+    for name in ["d", "e", "f"] {
+        world.start_with(name, |node| node.raft_voters(NAMES)).unwrap();
+    }
+    let create = async |node: Node| drop(node.shards().create("s", 1).await.unwrap());
+    world.run_for(secs(5)).unwrap().on("a", create).unwrap();
+    world.run_for(secs(5)).unwrap().crash("e").crash("f");
+    world.run_for(secs(10)).unwrap().on("a", recover).unwrap();
+    world.run_for(secs(5)).unwrap().crash("d").restart("e").unwrap().restart("f").unwrap();
+    let put = async |node: Node| node.shards().open("s").await.unwrap().put("k", "").await.is_ok();
+    world.run_for(secs(10)).unwrap();
+    assert_eq!(["a", "e"].map(|name| world.on(name, put).unwrap()), [false; 2]);
+    world.on("a", recover).unwrap();
+    assert!(world.run_for(secs(10)).unwrap().on("a", put).unwrap());
 }
 
 #[test]
