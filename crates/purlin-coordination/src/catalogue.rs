@@ -5,6 +5,7 @@
 //!
 //! - `record`, `copy`: the stored formats; `keeper`: keeps the copy and the records current
 //! - `founding`: no group starts empty while a record of it exists; `write_back`: also after a recovery
+//! - `returned`: stops the old logs of `main` on lost nodes that return
 //! - `votes`: which of this node's votes are not restored, for readiness; `growth`: which it is about to get
 //! - `survey`: asks the members for their logs; `majority` and `recovery` draw pure conclusions from it
 //! - `links`: tests the links that a stop relies on; `new_voters`: checks an operator's choice; `space`: whether copies fit
@@ -31,6 +32,7 @@ mod new_voters;
 pub mod plan;
 mod record;
 mod recovery;
+mod returned;
 mod second_founding;
 mod settings;
 mod space;
@@ -262,6 +264,7 @@ impl Catalogue {
                     () = Box::pin(catalogue.follow_main()) => {}
                     () = Box::pin(catalogue.yield_leaderships()) => {}
                     () = Box::pin(catalogue.replace_halted_copies()) => {}
+                    () = Box::pin(catalogue.stop_returned_logs()) => {}
                     () = catalogue.0.digests.compare() => {}
                 }
             };

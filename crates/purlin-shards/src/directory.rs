@@ -18,6 +18,7 @@ use tokio::time::{sleep, timeout};
 use crate::{
     ShardError,
     layout::{Generation, KEY_PREFIX, Layout, Shard, StoreId},
+    removed,
     shards::Inner,
 };
 
@@ -134,7 +135,11 @@ impl Inner {
         let is_excluded =
             self.raft.stored_replicas(&[MAIN.to_owned()]).values().any(|it| it.is_excluded);
         let may_replace = age < REPLACE_WITHIN && !is_excluded;
+        let removed = Box::pin(self.main.kv().get(removed::KEY)).await?.entry;
         let lost = |own: &Arc<Layout>| {
+            if removed.as_ref().is_some_and(|it| removed::contains(&it.value, own)) {
+                return None;
+            }
             let main = main.layouts.get(&own.id).map(|it| &**it);
             own.restored_over(main, recovery).filter(|_| main.is_none() || may_replace)
         };
@@ -211,11 +216,23 @@ impl Inner {
             }
             let (key, than) = (key.clone(), found.entry.map_or(0, |entry| entry.modified));
             let unchanged = Condition::Modified { key: key.clone(), is: Relation::Equal, than };
-            let write = match after.as_ref().map(|layout| layout.encode().into()) {
-                Some(value) => Operation::Put { key, value, ttl_ms: None, lease: None },
-                None => Operation::Delete { key },
+            let mut txn = Txn { conditions: vec![unchanged], ..Txn::default() };
+            let (key, value) = match &after {
+                Some(layout) => (key, layout.encode()),
+                None => {
+                    txn.then.push(Operation::Delete { key });
+                    let (key, list) =
+                        (removed::KEY.to_owned(), Box::pin(kv.get(removed::KEY)).await?.entry);
+                    let (list, than) = list.map(|it| (it.value, it.modified)).unwrap_or_default();
+                    txn.conditions.push(Condition::Modified {
+                        key: key.clone(),
+                        is: Relation::Equal,
+                        than,
+                    });
+                    (key, removed::add(&list, id, found.revision))
+                }
             };
-            let txn = Txn { conditions: vec![unchanged], then: vec![write], otherwise: Vec::new() };
+            txn.then.push(Operation::Put { key, value: value.into(), ttl_ms: None, lease: None });
             if let (true, _, revision) = Box::pin(kv.txn(txn)).await? {
                 // The change is done even if the copy is late.
                 self.caught_up(revision).await.ok();

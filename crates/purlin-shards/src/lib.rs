@@ -27,6 +27,7 @@ mod directory;
 mod error;
 mod layout;
 mod lifecycle;
+mod removed;
 mod replicas;
 mod shards;
 mod space;

@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::join_all;
 use purlin_core::NodeName;
 use tokio::time::Instant;
 
@@ -17,6 +18,8 @@ use crate::engine::{Engine, Identity, Role};
 
 /// Timeout for checking whether the group still has a quorum, and for querying members' logs.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Short, because a node that hangs delays the next comparison with the others.
+const COMPARE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for this node to become the leader of the recovered group.
 const LEAD_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -220,6 +223,16 @@ impl Raft {
         match engine.is_excluded() {
             true => self.discard_excluded_log(name, &engine, true).await.map(drop),
             false => Ok(()),
+        }
+    }
+
+    /// If this node's log of group `name` has been through a recovery, stops the earlier logs on `nodes`.
+    #[purlin_macros::compiled_once]
+    #[doc(hidden)]
+    pub async fn compare_epochs(&self, name: &str, nodes: &BTreeSet<NodeName>) {
+        let Ok(engine) = self.engine(name) else { return };
+        if engine.epoch().recoveries > 0 && !engine.is_excluded() && !engine.is_blank() {
+            join_all(nodes.iter().map(|node| engine.identify(node, COMPARE_TIMEOUT))).await;
         }
     }
 

@@ -99,6 +99,26 @@ fn the_old_majority_of_a_recovered_shard_serves_only_after_another_recovery() {
 }
 
 #[test]
+fn the_old_majority_stops_when_it_meets_a_voter_that_it_does_not_know() {
+    let mut world = with_spares(&["d", "e"]);
+    world.crash("a").crash("b").run_for(secs(10)).unwrap().on("c", recover).unwrap();
+    world.run_for(secs(30)).unwrap().crash("c").restart("a").unwrap().restart("b").unwrap();
+    let is_stopped = |node: &Node| node.raft().unwrap().replicas()["main"].is_excluded;
+    world.run_for(secs(3)).unwrap();
+    assert_eq!(["a", "b"].map(|name| world.at(name, is_stopped)), [Some(true); 2]);
+}
+
+#[test]
+fn lost_nodes_that_return_do_not_bring_back_a_removed_store() {
+    let mut world = recovered_on_c();
+    world.on("c", async |node| node.shards().remove("s").await).unwrap().unwrap();
+    world.run_for(secs(60)).unwrap().restart("a").unwrap().restart("b").unwrap();
+    let records =
+        async |node: Node| node.kv().unwrap().scan("raft/shards/", None, 1).await.unwrap();
+    assert!(world.run_for(secs(30)).unwrap().on("c", records).unwrap().entries.is_empty());
+}
+
+#[test]
 fn frozen_voters_that_resume_after_a_recovery_acknowledge_no_write() {
     for leader in NAMES {
         let mut world = with_spares(&[]);
