@@ -80,6 +80,8 @@ struct Tables {
 struct PeerEntry {
     link: Arc<PeerLink>,
     up_since: Instant,
+    /// Whether the peer was down before `up_since`, and not new.
+    has_returned: bool,
     /// The interest that the peer announced directly.
     interest: PeerInterest,
     /// Per-topic accounting of the peer's messages. `None` unless the peer supports windows.

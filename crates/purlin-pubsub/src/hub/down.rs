@@ -30,7 +30,7 @@ impl Hub {
         peer.link = Arc::new(peer.link.with_port(port));
         peer.link.resume(self.relay.is_on());
         peer.interest.mark_stale();
-        peer.up_since = self.clock.now();
+        (peer.up_since, peer.has_returned) = (self.clock.now(), true);
         peer
     }
 

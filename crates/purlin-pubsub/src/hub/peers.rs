@@ -199,6 +199,7 @@ impl Hub {
         PeerEntry {
             link: Arc::new(link),
             up_since: self.clock.now(),
+            has_returned: false,
             interest: PeerInterest::new(self.interest_limits()),
             receive_windows: None,
             limited: BTreeMap::new(),

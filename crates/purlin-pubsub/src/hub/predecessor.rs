@@ -8,7 +8,10 @@ use std::{collections::BTreeMap, time::Duration};
 
 use purlin_core::{Incarnation, NodeId, NodeName, WallTime};
 
-use crate::hub::{Hub, Tables, unsent::Missed};
+use crate::hub::{
+    Hub, Tables,
+    unsent::{LATE_AFTER, Missed},
+};
 
 /// In a report of unsent messages, this precedes the incarnation. No pattern has a control character.
 const PREFIX: char = '\0';
@@ -62,7 +65,7 @@ impl Hub {
 
     /// Handles an incarnation of which this node has learned only after it had left.
     pub(crate) fn on_missed_member(&self) {
-        self.inboxes().iter().for_each(|inbox| self.report_unsent(inbox, Duration::ZERO));
+        self.inboxes().iter().for_each(|inbox| self.report_unsent(inbox, LATE_AFTER));
     }
 
     /// Handles the predecessor of `from`, which last ran `age` ago.
@@ -76,7 +79,7 @@ impl Hub {
             // The report can arrive before the view that has `from`.
             last[usize::from(last[1] != from.incarnation)] = predecessor;
         }
-        self.inboxes().iter().for_each(|inbox| self.report_unsent(inbox, age));
+        self.inboxes().iter().for_each(|inbox| self.report_unsent(inbox, age.max(LATE_AFTER)));
     }
 }
 

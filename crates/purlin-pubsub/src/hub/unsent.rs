@@ -26,8 +26,8 @@ use crate::{
     pattern::Pattern,
 };
 
-/// A younger subscription gets no gap, because every announcement takes a round trip.
-const LATE_AFTER: Duration = Duration::from_secs(1);
+/// Every announcement takes a round trip. So a younger subscription gets a gap only if the publisher was down.
+pub(super) const LATE_AFTER: Duration = Duration::from_secs(1);
 /// For this long after a member has become reachable, its relayed announcements count as late.
 const REPAIRED_WITHIN: Duration = Duration::from_secs(10);
 /// The most topics that are compared with patterns for one frame. Further patterns count as matching.
@@ -282,11 +282,19 @@ impl Hub {
     /// The number of missed messages is unknown, so each gap is 1.
     fn apply_report(&self, from: &NodeId, entries: Vec<(&str, u64, u64)>) {
         let (is_coarse, everything) = (self.announcer.lock().is_coarse(), Pattern::everything());
+        let down_until = {
+            let tables = self.tables.read();
+            match tables.peers.get(from) {
+                Some(peer) => peer.has_returned.then_some(peer.up_since),
+                None => tables.down.contains_key(from).then(|| self.clock.now()),
+            }
+        };
         for (text, age_ms, known) in entries {
             let age = Duration::from_millis(age_ms);
             let notify = |inbox: &Arc<Inbox>| {
                 if inbox.announced_after.load(Ordering::Relaxed) >= known {
-                    self.report_unsent(inbox, age);
+                    let was_down = Some(inbox.subscribed_at) <= down_until;
+                    self.report_unsent(inbox, if was_down { age } else { age.max(LATE_AFTER) });
                 }
             };
             if let Some(predecessor) = predecessor::parse(text) {
@@ -305,7 +313,7 @@ impl Hub {
 
     /// Gives `inbox` a gap if it had subscribed before a message of this `age`.
     pub(super) fn report_unsent(&self, inbox: &Inbox, age: Duration) {
-        if self.clock.now().saturating_since(inbox.subscribed_at) >= age.max(LATE_AFTER) {
+        if self.clock.now().saturating_since(inbox.subscribed_at) >= age {
             inbox.skip(1);
             self.totals.lost.fetch_add(1, Ordering::Relaxed);
         }

@@ -48,6 +48,19 @@ fn a_subscription_that_begins_in_a_partition_gets_a_gap_only_if_it_missed_a_mess
 }
 
 #[test]
+fn a_subscription_that_begins_as_a_partition_ends_gets_a_gap() {
+    for early in (0..12).map(|step| ms(150 * step)) {
+        for mut world in clusters() {
+            world.isolate("a").run_for(secs(20) - early).unwrap();
+            let subscription = subscribe(&world, "missed");
+            publish(world.run_for(ms(50)).unwrap(), "missed", ms(50));
+            world.heal().run_for(secs(15)).unwrap();
+            assert_eq!(subscription.lagged(), 1, "{early:?}");
+        }
+    }
+}
+
+#[test]
 fn a_subscription_gets_a_gap_from_a_node_that_has_started_in_a_partition() {
     for mut world in clusters() {
         let subscription = subscribe(&world, "missed");
