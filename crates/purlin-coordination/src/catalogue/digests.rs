@@ -30,17 +30,26 @@ struct Comparison {
     /// When the next marker is due.
     due: Instant,
     own: Option<Digest>,
-    /// Whether each member that has replied has the same state.
-    agrees: BTreeMap<NodeName, bool>,
+    /// The hash of the state of each member that has replied.
+    states: BTreeMap<NodeName, u64>,
     rounds: u32,
 }
 
 impl Comparison {
     /// Returns the members that differ, unless this node's state is that of most members.
     fn opponents(&self) -> Option<Vec<&str>> {
-        let differing = self.agrees.iter().filter(|(_, agrees)| !**agrees);
+        let own = self.own?.state;
+        let differing = self.states.iter().filter(|(_, state)| **state != own);
         let differing = Vec::from_iter(differing.map(|(node, _)| node.as_str()));
-        (2 * differing.len() > self.agrees.len()).then_some(differing)
+        (2 * differing.len() > self.states.len()).then_some(differing)
+    }
+
+    /// Whether most members have one state, and this node has another.
+    fn is_outvoted(&self) -> bool {
+        let count = |state| self.states.values().filter(|it| **it == state).count();
+        let mut others =
+            self.states.values().filter(|it| Some(**it) != self.own.map(|own| own.state));
+        others.any(|state| 2 * count(*state) > self.states.len() + 1)
     }
 }
 
@@ -50,8 +59,17 @@ pub struct Digests {
     raft: Raft,
     rpc: MembersRpc,
     pub(super) period: Duration,
-    /// Each group in which this node's state differs, with the index and the other members.
-    diverged: Mutex<Vec<(String, u64, String)>>,
+    diverged: Mutex<Vec<Divergence>>,
+}
+
+/// A group in which this node's state differs.
+#[derive(Debug)]
+struct Divergence {
+    group: String,
+    index: u64,
+    /// The members with another state.
+    others: String,
+    is_outvoted: bool,
 }
 
 impl Digests {
@@ -91,18 +109,20 @@ impl Digests {
                 let mut it = before.remove(&group).unwrap_or(Comparison {
                     due,
                     own: None,
-                    agrees: BTreeMap::new(),
+                    states: BTreeMap::new(),
                     rounds: 0,
                 });
                 raft.finish_digest(&group).await;
                 let own = raft.last_digest(&group);
                 if own != it.own {
                     let due = if own.is_some() { Instant::now() + period } else { it.due };
-                    it = Comparison { due, own, agrees: BTreeMap::new(), rounds: 0 };
+                    it = Comparison { due, own, states: BTreeMap::new(), rounds: 0 };
                 }
                 Box::pin(self.ask_members(&group, &mut it)).await;
                 if let Some((own, others)) = own.zip(it.opponents()) {
-                    diverged.push((group.clone(), own.marker.0, others.join(", ")));
+                    let (index, others, is_outvoted) =
+                        (own.marker.0, others.join(", "), it.is_outvoted());
+                    diverged.push(Divergence { group: group.clone(), index, others, is_outvoted });
                 }
                 all.insert(group, it);
             }
@@ -124,7 +144,7 @@ impl Digests {
         let Some(status) = self.raft.status_of(group) else { return };
         let mut members = Vec::from_iter(status.voters.into_iter().chain(status.learners));
         members.retain(|node| {
-            *node != self.rpc.cluster().node().name && !it.agrees.contains_key(node)
+            *node != self.rpc.cluster().node().name && !it.states.contains_key(node)
         });
         it.rounds = if members.is_empty() { ROUNDS_MAX } else { it.rounds + 1 };
         for (node, reply) in
@@ -133,15 +153,20 @@ impl Digests {
             if let Ok((release, Some(other))) = reply
                 && (release.as_str(), other.marker) == (RELEASE, own.marker)
             {
-                it.agrees.insert(node, other.state == own.state);
+                it.states.insert(node, other.state);
             }
         }
+    }
+
+    /// Whether most members of `group` have one state, and this node has another.
+    pub(super) fn is_outvoted(&self, group: &str) -> bool {
+        self.diverged.lock().iter().any(|it| it.is_outvoted && it.group == group)
     }
 
     /// Returns an error for each group in which this node's state differs.
     #[must_use]
     pub fn alarms(&self) -> Vec<Alarm> {
-        let alarm = |(group, index, others): &(String, u64, String)| {
+        let alarm = |Divergence { group, index, others, .. }: &Divergence| {
             let text = format!(
                 "this node's state of group {group} differs from that of {others} at entry {index}, so its \
                  reads may be wrong: keep a copy of its data directory, and replace its disk"

@@ -140,6 +140,8 @@ impl Catalogue {
         let can_write = raft.has_disk_space();
         for (group, replica) in &mut replicas {
             replica.votes &= can_write && !replica.is_damaged && !raft.lacks_space(group);
+            // A replaced disk could otherwise receive the wrong state.
+            replica.votes &= !self.0.digests.is_outvoted(group);
         }
         // A history arrives in the first handshake, before its sender is a member.
         let history = self.0.rpc.transport().history();

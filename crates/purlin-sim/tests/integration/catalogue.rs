@@ -94,6 +94,12 @@ fn alarms(world: &mut World) -> Vec<String> {
 /// Returns the alarms some time after one command of `M`.
 fn alarms_after<M: Machine<Command = bool>>(command: bool) -> Vec<String> {
     let mut world = cluster(|node| node.set("raft.scrub_every", "5s"));
+    apply_once::<M>(&mut world, command);
+    alarms(&mut world)
+}
+
+/// Sends one command to a new group of `M`, and waits until its members have compared their states.
+fn apply_once<M: Machine<Command = bool>>(world: &mut World, command: bool) {
     let open = async |node: Node| {
         let voters = NAMES.map(|name| name.parse().unwrap()).into();
         node.raft().unwrap().group::<M>("own", &voters).await.unwrap()
@@ -102,7 +108,6 @@ fn alarms_after<M: Machine<Command = bool>>(command: bool) -> Vec<String> {
     let send = async move |node| open(node).await.command(&command, secs(5)).await.is_ok();
     assert_eq!(world.on("a", send).unwrap(), !command);
     world.run_for(secs(12)).unwrap();
-    alarms(&mut world)
 }
 
 #[test]
@@ -113,6 +118,17 @@ fn only_the_member_whose_state_differs_raises_an_alarm() {
             "{alarms:?}"
         );
     }
+}
+
+#[test]
+fn a_voter_whose_state_differs_does_not_count_for_a_stop() {
+    let mut world = cluster(|node| node.set("raft.scrub_every", "5s"));
+    apply_once::<InMemory<true>>(&mut world, false);
+    let tolerated = async |node: Node| {
+        let groups = catalogue(&node).survey().await.majorities(&names(""));
+        groups.iter().find(|it| it.group == "own").unwrap().tolerates(&names(""))
+    };
+    assert_eq!(world.on("a", tolerated).unwrap(), Some(0));
 }
 
 #[test]
