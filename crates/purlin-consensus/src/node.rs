@@ -364,7 +364,7 @@ impl Raft {
         if let Some(running) = self.0.groups.read().get(&id) {
             return reuse(name, kind, running);
         }
-        if self.has_ended(id) {
+        if self.is_ended(name) {
             return Err(GroupError::Ended(name.to_owned()));
         }
         let running = self.0.groups.read().len();
@@ -372,6 +372,10 @@ impl Raft {
             return Err(GroupError::TooMany(running));
         }
         let log = self.0.log.lock().clone().ok_or(GroupError::Stopped)?;
+        if self.has_tombstone(id) {
+            let forgotten = self.forget_end(&log, id).await;
+            forgotten.map_err(|error| GroupError::Io { group: name.to_owned(), error })?;
+        }
         // Run an engine if this node is a configured voter, is joining or already has a log.
         let is_voter = voters.contains(&self.0.me);
         let engine = match is_voter || joins || log.groups().contains(&GroupId(id)) {

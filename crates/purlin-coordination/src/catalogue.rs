@@ -35,6 +35,7 @@ mod recovery;
 mod returned;
 mod second_founding;
 mod settings;
+mod shard_table;
 mod space;
 mod survey;
 #[cfg(test)]
@@ -71,6 +72,7 @@ pub use self::{
     moves::Unfinished,
     recovery::{Remedy, Step},
     settings::{Autopilot, Wanted},
+    shard_table::ShardTable,
     space::Disks,
     survey::Survey,
 };
@@ -151,7 +153,7 @@ struct Inner {
     is_set_aside: AtomicBool,
     drain_intents: Arc<AtomicUsize>,
     openers: Mutex<Vec<votes::Opener>>,
-    shard_sizes: OnceLock<growth::ShardSizes>,
+    shard_table: OnceLock<Weak<dyn ShardTable>>,
     stop_check: OnceLock<marks::StopCheck>,
     /// What a recovered group applies first, by the name of its machine.
     raises: Mutex<BTreeMap<&'static str, founding::Raise>>,
@@ -212,7 +214,7 @@ impl Catalogue {
             is_set_aside: AtomicBool::new(false),
             drain_intents: Arc::default(),
             openers: Mutex::default(),
-            shard_sizes: OnceLock::new(),
+            shard_table: OnceLock::new(),
             stop_check: OnceLock::new(),
             raises: Mutex::default(),
             digests: Digests::serve(raft, host.rpc()?, scrub_every)?,

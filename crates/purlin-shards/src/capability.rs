@@ -5,7 +5,9 @@ mod backup;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use purlin_coordination::{Coordination, CoordinationCapability, Coordinator};
+use purlin_coordination::{
+    Coordination, CoordinationCapability, Coordinator, catalogue::ShardTable,
+};
 use purlin_core::watch;
 use purlin_host::{
     Alarm, Backup, BoxError, Capability, Facts, Grant, GroupMembers, Host, Metric, Objection,
@@ -131,6 +133,7 @@ impl Capability for ShardsCapability {
             is_used: watch::Sender::new(!table.layouts.is_empty()),
             table: watch::Sender::new(table),
             directory: watch::Sender::new(Arc::default()),
+            checked_after: Mutex::default(),
             openers: Mutex::new(BTreeMap::from([(Kind::Keys, opener::<Coordination>())])),
             known: Mutex::default(),
             alarms: Mutex::default(),
@@ -138,8 +141,8 @@ impl Capability for ShardsCapability {
             copying: tokio::sync::Mutex::default(),
         });
         inner.serve_surveys()?;
-        let (weak, sized) = (Arc::downgrade(&inner), Arc::downgrade(&inner));
-        catalogue.size_shards_with(inner.is_host, move |group| sized.upgrade()?.wanted_size(group));
+        let weak = Arc::downgrade(&inner);
+        catalogue.use_shard_table(&(Arc::clone(&inner) as Arc<dyn ShardTable>));
         catalogue
             .open_with(move |group| weak.upgrade().is_some_and(|inner| inner.will_open(group)));
         let task = tokio::spawn(run(Arc::clone(&inner))).abort_handle();

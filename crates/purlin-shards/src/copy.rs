@@ -25,7 +25,7 @@ use crate::{
     Kind, ShardError,
     directory::Listed,
     layout::{Generation, Layout},
-    lifecycle::AT_ONCE,
+    lifecycle::{AT_ONCE, REQUEST_WITHIN},
     shards::Inner,
     space::SpaceCheck,
 };
@@ -118,11 +118,20 @@ impl Inner {
         next: &Generation,
     ) -> Result<(), ShardError> {
         let is_wanted = |now: &Layout| now.next.as_ref() == Some(next);
-        let recovery = self.catalogue.lost_revisions().await?.map_or(0, |lost| lost.end);
+        let recovery = self.last_recovery().await?;
         // The lost writes may have finished this re-shard, or begun other attempts with the same steps.
         let is_torn = next.number < recovery;
         if is_torn {
             sleep(WRITE_BACK_WITHIN).await;
+        }
+        // The copy opens the current shards. If they have ended, only a write-back can save the store.
+        if seen.confirmed_at.unwrap_or(0) < recovery {
+            for group in seen.current.iter().flat_map(|it| seen.groups(it)) {
+                if self.raft.confirm_majority(&group, REQUEST_WITHIN).await.is_ok() {
+                    self.confirm(&seen.id, &group).await?;
+                    break;
+                }
+            }
         }
         let begun = self.change(&seen.id, |now, _| {
             now.attempt = now.attempt.max(recovery) + 1;
@@ -296,6 +305,7 @@ impl Inner {
         if self.read(&seen.layout.id).await?.as_ref() != Some(seen.layout) {
             return Ok(());
         }
+        self.confirm(&seen.layout.id, &seen.group).await?;
         tracing::warn!(group = seen.group, "opening a shard that has lost the end of a re-shard");
         let (index, count) =
             (u32::try_from(seen.index).unwrap_or(u32::MAX), seen.generation.count());

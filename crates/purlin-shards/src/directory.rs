@@ -8,7 +8,6 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use purlin_consensus::Raft;
 use purlin_coordination::{
     Coordinator,
-    catalogue::MAIN,
     client::KvError,
     machine::{Condition, Operation, Relation, Txn, limits},
 };
@@ -24,10 +23,6 @@ use crate::{
 
 /// One record on each line.
 pub(crate) const FILE: &str = "shards";
-/// The last recovery of `main` that the copy was compared with. Absent before the first.
-const RECOVERY_FILE: &str = "shards-recovery";
-/// How long after a recovery a copy may replace a record of `main`.
-const REPLACE_WITHIN: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long a caller waits until the copy has a record that `main` has.
 const CATCH_UP_WITHIN: Duration = Duration::from_secs(5);
@@ -98,9 +93,13 @@ impl Inner {
                 break;
             }
         }
-        let recovery = self.catalogue.lost_revisions().await?.map_or(0, |lost| lost.end);
-        if recovery > 0 && self.write_back(&table, recovery).await? {
-            return Ok(());
+        let recovery = self.last_recovery().await?;
+        if recovery > 0 {
+            // Its records say which ends of shards the recovery has lost.
+            self.catalogue.read_now().await?;
+            if self.write_back(&table, recovery).await? {
+                return Ok(());
+            }
         }
         let mut watch = kv.watch(KEY_PREFIX, Some(table.revision)).await?;
         loop {
@@ -119,54 +118,6 @@ impl Inner {
                 }
             }
         }
-    }
-
-    /// Writes the records that `main` has lost in the recovery at revision `recovery`, and that this
-    /// node's copy still has. Returns whether there were any.
-    async fn write_back(&self, main: &Table, recovery: u64) -> Result<bool, KvError> {
-        let compared = self.data.upgrade().and_then(|data| data.read(RECOVERY_FILE).ok()?);
-        if compared.is_some_and(|text| text.trim() == recovery.to_string()) {
-            return Ok(false);
-        }
-        // A node that returns later was lost. Its shards must not replace those that are in use by now.
-        let age = Duration::from_millis(
-            self.rpc.clock().wall().as_millis().saturating_sub(recovery / 1_000),
-        );
-        let is_excluded =
-            self.raft.stored_replicas(&[MAIN.to_owned()]).values().any(|it| it.is_excluded);
-        let may_replace = age < REPLACE_WITHIN && !is_excluded;
-        let removed = Box::pin(self.main.kv().get(removed::KEY)).await?.entry;
-        let lost = |own: &Arc<Layout>| {
-            if removed.as_ref().is_some_and(|it| removed::contains(&it.value, own)) {
-                return None;
-            }
-            let main = main.layouts.get(&own.id).map(|it| &**it);
-            own.restored_over(main, recovery).filter(|_| main.is_none() || may_replace)
-        };
-        let lost = Vec::from_iter(self.table.borrow().layouts.values().filter_map(lost));
-        for layout in &lost {
-            tracing::warn!(
-                "writing back the record of {}, which a recovery of main has lost",
-                layout.id
-            );
-            let (key, value) = (layout.id.key(), layout.encode().into());
-            let unchanged = Condition::Modified {
-                key: key.clone(),
-                is: Relation::Less,
-                than: main.revision + 1,
-            };
-            let then = vec![Operation::Put { key, value, ttl_ms: None, lease: None }];
-            Box::pin(self.main.kv().txn(Txn {
-                conditions: vec![unchanged],
-                then,
-                otherwise: Vec::new(),
-            }))
-            .await?;
-        }
-        if lost.is_empty() {
-            DataDir::store_if_open(&self.data, RECOVERY_FILE, format!("{recovery}\n")).await;
-        }
-        Ok(!lost.is_empty())
     }
 
     async fn store(&self, table: &Table) {
@@ -211,14 +162,15 @@ impl Inner {
             let before = found.entry.as_ref().map(|it| decode(id, &it.value)).transpose()?;
             let mut after = before.clone();
             change(&mut after, found.revision)?;
-            if after == before {
+            let Some(layout) = after.as_ref().or(before.as_ref()).filter(|_| after != before)
+            else {
                 return Ok(after);
-            }
+            };
             let (key, than) = (key.clone(), found.entry.map_or(0, |entry| entry.modified));
             let unchanged = Condition::Modified { key: key.clone(), is: Relation::Equal, than };
             let mut txn = Txn { conditions: vec![unchanged], ..Txn::default() };
             let (key, value) = match &after {
-                Some(layout) => (key, layout.encode()),
+                Some(_) => (key, layout.encode()),
                 None => {
                     txn.then.push(Operation::Delete { key });
                     let (key, list) =
@@ -229,7 +181,7 @@ impl Inner {
                         is: Relation::Equal,
                         than,
                     });
-                    (key, removed::add(&list, id, found.revision))
+                    (key, removed::add(&list, layout))
                 }
             };
             txn.then.push(Operation::Put { key, value: value.into(), ttl_ms: None, lease: None });
@@ -268,7 +220,7 @@ impl Inner {
 
     /// Returns the number of voters that the shard `group` should have.
     /// Returns `usize::MAX` until the table is known.
-    pub(crate) fn wanted_size(&self, group: &str) -> Option<usize> {
+    pub(crate) fn wanted_voters(&self, group: &str) -> Option<usize> {
         self.will_open(group).then_some(())?;
         let table = self.table.borrow();
         let index = group.rsplit('.').next()?.parse().ok()?;
@@ -308,10 +260,15 @@ pub(crate) struct Listed<'a> {
 
 impl Table {
     pub(crate) fn has_group(&self, group: &str) -> bool {
+        self.store_of(group).is_some()
+    }
+
+    pub(crate) fn store_of(&self, group: &str) -> Option<&StoreId> {
         let index = group.rsplit('.').next().and_then(|index| index.parse().ok()).unwrap_or(0);
-        self.layouts.values().any(|it| {
+        let has_it = |it: &Layout| {
             it.generations().any(|generation| it.id.group(generation.number, index) == group)
-        })
+        };
+        self.layouts.iter().find(|(_, layout)| has_it(layout)).map(|(id, _)| id)
     }
 
     pub(crate) fn needs_group(&self, group: &str) -> bool {

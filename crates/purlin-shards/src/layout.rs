@@ -71,6 +71,10 @@ pub(crate) struct Layout {
     /// Why the last re-shard was abandoned.
     pub(crate) failure: Option<String>,
     pub(crate) is_removed: bool,
+    /// The revision of `main` at which the store was removed, or its shards were put to use after a recovery.
+    /// No copy from before it replaces this record. Release 0.1.2 ignores it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) confirmed_at: Option<u64>,
 }
 
 /// A set of shards. A re-shard copies a store from one generation to the next.
@@ -155,6 +159,7 @@ impl Layout {
             attempt: 0,
             failure: None,
             is_removed: false,
+            confirmed_at: None,
         }
     }
 
@@ -185,6 +190,11 @@ impl Layout {
         (0..generation.shards.len()).map(|at| self.id.group(generation.number, at)).collect()
     }
 
+    /// Returns the latest revision of `main` that this record names.
+    pub(crate) fn last_revision(&self) -> u64 {
+        self.generations().map(|it| it.number).chain(self.confirmed_at).max().unwrap_or(0)
+    }
+
     /// Whether the store needs no forming, copying or ending.
     pub(crate) fn is_settled(&self) -> bool {
         self.is_open && self.next.is_none() && self.discarded.is_empty() && !self.is_removed
@@ -193,8 +203,10 @@ impl Layout {
     /// Returns the record that replaces `main`'s, if this copy is from before the recovery at revision
     /// `recovery` and has progress that the recovery has lost. The shards that it had replaced are discarded.
     pub(crate) fn restored_over(&self, main: Option<&Self>, recovery: u64) -> Option<Self> {
-        let progress = |it: &Self| (it.current.as_ref().map(|current| current.number), it.attempt);
+        let progress =
+            |it: &Self| (it.current.as_ref().map(|it| it.number), it.attempt, it.confirmed_at);
         let is_ahead = main.map_or(!self.is_removed, |main| match main.is_removed {
+            _ if main.confirmed_at > Some(self.last_revision()) => false,
             // The store was created again after its removal.
             true => {
                 !self.is_removed
@@ -204,8 +216,7 @@ impl Layout {
             }
             false => progress(main) < progress(self),
         });
-        let mut restored = Some(self.clone())
-            .filter(|_| is_ahead && self.generations().all(|it| it.number < recovery))?;
+        let mut restored = (is_ahead && self.last_revision() < recovery).then(|| self.clone())?;
         let replaced = main.into_iter().flat_map(Self::generations);
         restored.discarded.extend(
             replaced.filter(|old| self.generations().all(|it| it.number != old.number)).cloned(),
@@ -267,6 +278,9 @@ mod tests {
         assert_eq!(open(20).restored_over(None, 1_000), Some(open(20)));
         assert_eq!(open(10).restored_over(Some(&open(20)), 1_000), None);
         assert_eq!(open(1_005).restored_over(None, 1_000), None, "removed after the recovery");
+        let in_use = Layout { confirmed_at: Some(1_002), ..open(10) };
+        assert_eq!(open(20).restored_over(Some(&in_use), 2_000), None);
+        assert!(open(1_005).restored_over(Some(&in_use), 2_000).is_some());
         let removed = Layout { is_removed: true, ..open(10) };
         assert_eq!(open(10).restored_over(Some(&removed), 1_000), None);
         assert!(open(20).restored_over(Some(&removed), 1_000).is_some_and(|it| !it.is_removed));

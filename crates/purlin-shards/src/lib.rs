@@ -34,6 +34,7 @@ mod space;
 mod status;
 mod store;
 mod survey;
+mod write_back;
 
 pub use self::{
     capability::{ShardsCapability, ShardsService},

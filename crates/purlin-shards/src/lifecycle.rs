@@ -21,7 +21,7 @@ use crate::{
 /// The most groups that one step addresses at a time.
 pub(crate) const AT_ONCE: usize = 16;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-const REQUEST_WITHIN: Duration = Duration::from_secs(3);
+pub(crate) const REQUEST_WITHIN: Duration = Duration::from_secs(3);
 /// Old shards refuse requests for this long before they end. A request to a group that is ending has
 /// an unknown outcome.
 const END_AFTER: Duration = Duration::from_secs(5);

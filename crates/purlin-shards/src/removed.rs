@@ -2,7 +2,7 @@
 //!
 //! The value of [`KEY`] has one word for each, the latest last: the store's key, `=`, and a revision of `main`.
 
-use crate::layout::{Layout, StoreId};
+use crate::layout::{Kind, Layout, StoreId};
 
 /// Under this prefix, the key is reserved and in no backup.
 pub(crate) const KEY: &str = "raft/catalogue/removed-stores";
@@ -16,9 +16,9 @@ fn entries(list: &[u8]) -> impl Iterator<Item = (&str, u64)> {
     })
 }
 
-/// Returns `list` with the store `id`, which is removed just after `revision`.
-pub(crate) fn add(list: &[u8], id: &StoreId, revision: u64) -> String {
-    let key = id.key();
+/// Returns `list` with the store of `layout`.
+pub(crate) fn add(list: &[u8], layout: &Layout) -> String {
+    let (key, revision) = (layout.id.key(), layout.last_revision());
     let all = entries(list).filter(|it| it.0 != key).chain([(&*key, revision)]);
     let words = Vec::from_iter(all.map(|(key, revision)| format!("{key}={revision}")));
     words[words.len().saturating_sub(STORES_MAX)..].join(" ")
@@ -26,7 +26,34 @@ pub(crate) fn add(list: &[u8], id: &StoreId, revision: u64) -> String {
 
 /// Whether `layout` is from before a removal in `list`.
 pub(crate) fn contains(list: &[u8], layout: &Layout) -> bool {
-    let key = layout.id.key();
-    let is_older = |revision| layout.generations().all(|it| it.number <= revision);
-    entries(list).any(|(removed, revision)| removed == key && is_older(revision))
+    // Tables go with the keys of their store, also if the removal did not know them.
+    let owner = (layout.id.kind == Kind::Tables).then(|| StoreId::new(Kind::Keys, &layout.id.name));
+    let keys = Vec::from_iter(owner.iter().chain([&layout.id]).map(StoreId::key));
+    let is_listed = |key: &str| keys.iter().any(|it| it == key);
+    entries(list).any(|(key, revision)| is_listed(key) && layout.last_revision() <= revision)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::layout::Generation;
+
+    fn layout(kind: Kind, name: &str, number: u64) -> Layout {
+        Layout::new(StoreId::new(kind, name), 1, Generation::new(number, Vec::new()))
+    }
+
+    #[test]
+    fn a_removal_covers_the_earlier_shards_and_tables_of_its_store() {
+        let list = add(b"", &Layout { confirmed_at: Some(20), ..layout(Kind::Keys, "a", 5) });
+        let covered = [(Kind::Keys, 9), (Kind::Tables, 9), (Kind::Events, 9), (Kind::Keys, 21)]
+            .map(|(kind, number)| contains(list.as_bytes(), &layout(kind, "a", number)));
+        assert_eq!(covered, [true, true, false, false]);
+    }
+
+    #[test]
+    fn the_list_drops_its_oldest_removal() {
+        let all = Vec::from_iter((0..=STORES_MAX).map(|at| layout(Kind::Keys, &at.to_string(), 1)));
+        let list = all.iter().fold(String::new(), |list, it| add(list.as_bytes(), it));
+        assert_eq!([0, 1].map(|at| contains(list.as_bytes(), &all[at])), [false, true]);
+    }
 }

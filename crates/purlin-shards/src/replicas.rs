@@ -44,13 +44,14 @@ impl Inner {
         let (mut tables, mut opened) = (self.table.subscribe(), BTreeMap::new());
         loop {
             let table = tables.borrow_and_update().clone();
+            // A lost node can report the end of a shard before this node knows of its recovery.
+            let (mut kept, mut routes) = (self.directory().routes.clone(), BTreeMap::new());
+            let is_open = |it: &Coordinator| self.raft.is_open(it.group().name());
+            kept.retain(|_, it| it.shards.iter().all(|it| it.as_ref().is_some_and(is_open)));
             let is_complete = self.open_table(&table, &mut opened).await;
-            let (before, mut routes) = (self.directory(), BTreeMap::new());
             for layout in table.layouts.values().filter(|it| it.id.kind == Kind::Keys) {
                 let name = &layout.id.name;
-                routes.extend(
-                    self.routes(layout, before.routes.get(name)).map(|it| (name.clone(), it)),
-                );
+                routes.extend(self.routes(layout, kept.remove(name)).map(|it| (name.clone(), it)));
             }
             self.directory.send_replace(Arc::new(Directory { table, routes }));
             tokio::select! {
@@ -61,7 +62,7 @@ impl Inner {
         }
     }
 
-    /// Returns whether every group is open.
+    /// Returns whether every group is open, and no other one must be closed later.
     async fn open_table(&self, table: &Table, opened: &mut BTreeMap<String, Shard>) -> bool {
         let (mut unlisted, mut is_complete): (BTreeSet<_>, _) =
             (opened.keys().cloned().collect(), true);
@@ -72,10 +73,17 @@ impl Inner {
                 for (name, shard) in layout.groups(generation).into_iter().zip(&generation.shards) {
                     unlisted.remove(&name);
                     let joins = self.joins(layout, generation, shard);
-                    if opened.get(&name) == Some(shard) && (!joins || self.raft.has_log(&name)) {
+                    let is_used = layout.usable().is_some_and(|it| it.number == generation.number);
+                    let is_open = match joins {
+                        true => self.raft.has_log(&name),
+                        false => !is_used || self.raft.is_open(&name),
+                    };
+                    if is_open && opened.get(&name) == Some(shard) {
                         continue;
                     }
                     match open(&self.raft, &name, &shard.voters, joins).await {
+                        // The catalogue may soon show that a recovery has lost the end.
+                        Err(GroupError::Ended(_)) if is_used => is_complete = false,
                         Ok(()) | Err(GroupError::Ended(_)) => {
                             if !self.is_host {
                                 self.raft.decline_vote(&name);
@@ -93,7 +101,11 @@ impl Inner {
         }
         for name in unlisted {
             self.raft.close_if_blank(&name).await;
-            opened.remove(&name);
+            // An excluded log is closed once a recovery has discarded it.
+            match self.raft.is_excluded(&name) {
+                true => is_complete = false,
+                false => _ = opened.remove(&name),
+            }
             if self.raft.has_log(&name) {
                 // A removed member is not notified of the group's end. This request makes a member notify it.
                 let raft = self.raft.clone();
@@ -109,12 +121,9 @@ impl Inner {
         !is_forming && shard.nodes().any(|node| *node == self.me)
     }
 
-    fn routes(&self, layout: &Layout, before: Option<&Arc<Routes>>) -> Option<Arc<Routes>> {
+    fn routes(&self, layout: &Layout, before: Option<Arc<Routes>>) -> Option<Arc<Routes>> {
         let current = layout.usable()?;
-        let is_whole = |routes: &&Arc<Routes>| {
-            routes.generation == current.number && routes.shards.iter().all(Option::is_some)
-        };
-        Some(before.filter(is_whole).cloned().unwrap_or_else(|| {
+        Some(before.filter(|it| it.generation == current.number).unwrap_or_else(|| {
             let open = |name: String| self.raft.opened(&name).map(Coordinator::new);
             let shards = layout.groups(current).into_iter().map(open).collect();
             Arc::new(Routes {

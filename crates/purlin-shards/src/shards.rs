@@ -52,6 +52,8 @@ pub(crate) struct Inner {
     pub(crate) is_used: watch::Sender<bool>,
     pub(crate) table: watch::Sender<Table>,
     pub(crate) directory: watch::Sender<Arc<Directory>>,
+    /// The start or the pause of this node after which the table was last checked.
+    pub(crate) checked_after: Mutex<Option<purlin_core::Instant>>,
     pub(crate) openers: Mutex<BTreeMap<Kind, Opener>>,
     pub(crate) known: Mutex<BTreeMap<NodeName, Known>>,
     /// The findings of the last survey, on the leader of `main`.
@@ -161,7 +163,7 @@ impl Shards {
         check_replicas(replicas)?;
         // Refuses more replicas than nodes.
         Box::pin(self.inner()?.place(None, 1, replicas)).await?;
-        Box::pin(self.change_all_kinds(name, |layout| layout.replicas = replicas)).await
+        Box::pin(self.change_all_kinds(name, |layout, _| layout.replicas = replicas)).await
     }
 
     /// Removes a store with its keys, locks and tables. Its groups end in the background.
@@ -169,20 +171,23 @@ impl Shards {
     /// # Errors
     /// [`ShardError`]. After an unknown outcome, call again.
     pub async fn remove(&self, name: &str) -> Result<(), ShardError> {
-        Box::pin(self.change_all_kinds(name, |layout| layout.is_removed = true)).await
+        let remove = |layout: &mut Layout, revision| {
+            (layout.is_removed, layout.confirmed_at) = (true, Some(revision));
+        };
+        Box::pin(self.change_all_kinds(name, remove)).await
     }
 
     /// The tables come first, so that a repeated call finds the store.
     async fn change_all_kinds(
         &self,
         name: &str,
-        change: impl Fn(&mut Layout),
+        change: impl Fn(&mut Layout, u64),
     ) -> Result<(), ShardError> {
         let (inner, mut is_begun) = (self.inner()?, false);
         for kind in [Kind::Tables, Kind::Keys] {
             let id = StoreId::checked(kind, name)?;
-            let changed = inner.change(&id, |layout, _| {
-                change(layout);
+            let changed = inner.change(&id, |layout, revision| {
+                change(layout, revision);
                 Ok(())
             });
             match changed.await {
@@ -393,6 +398,9 @@ impl Inner {
     /// As [`usable`]. Asks `main` only if this node's copy lacks the store.
     #[purlin_macros::compiled_once]
     async fn find(&self, id: &StoreId) -> Result<Option<(u64, u32)>, ShardError> {
+        if !self.is_checked() && self.table.borrow().layouts.contains_key(id) {
+            self.check_table().await?;
+        }
         if let Some(found) = usable(&self.directory(), id) {
             return Ok(Some(found));
         }

@@ -27,10 +27,10 @@ use purlin_services::{
     error::{CommandError, ReadError, Refused},
     validate,
 };
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 pub use self::{cursor::Cursor, scan::Page, watch::Watch};
-use crate::{ShardError, directory::Routes, shards::Inner};
+use crate::{ShardError, directory::Routes, shards::Inner, write_back::UNCHECKED};
 
 /// How often a request is repeated while its shard is being copied.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -285,6 +285,12 @@ impl Store {
     ) -> Result<T, E> {
         let until = Instant::now() + self.within;
         loop {
+            if !self.inner.is_checked() {
+                let late = |_| Err(ShardError::Unavailable(UNCHECKED.to_owned()));
+                let checked =
+                    timeout_at(until, self.inner.check_table()).await.unwrap_or_else(late);
+                checked.map_err(|error| failure(&error, Advice::RetryElsewhere(None)))?;
+            }
             let routes = self.routes()?;
             let generation = routes.generation;
             let is_replaced = || self.routes().map_or(true, |now| now.generation != generation);

@@ -47,6 +47,16 @@ pub(crate) struct Epoch {
 }
 
 impl Epoch {
+    /// Returns the epoch of `log` without opening its group.
+    pub(crate) fn of(log: &GroupLog) -> Self {
+        log.meta(EPOCH).and_then(|kept| Self::decode(&kept)).unwrap_or_default()
+    }
+
+    /// Durably makes this the epoch of `log`.
+    pub(crate) async fn store(self, log: &GroupLog) -> io::Result<()> {
+        durable(|done| log.put_meta(EPOCH, self.encode(), done)).await
+    }
+
     fn encode(self) -> Bytes {
         let mut bytes = self.mark.to_le_bytes().to_vec();
         bytes.extend(self.recoveries.to_le_bytes());
@@ -222,8 +232,7 @@ impl Engine {
         let inner = &self.0;
         let Some(log) = inner.log.lock().clone() else { return Err(ProposeError::Stopped) };
         let epoch = Epoch { recoveries: self.epoch().recoveries.max(recorded) + 1, mark };
-        let kept = durable(|done| log.put_meta(EPOCH, epoch.encode(), done)).await;
-        kept.map_err(|_refused| match inner.disk_space.has_failed() {
+        epoch.store(&log).await.map_err(|_refused| match inner.disk_space.has_failed() {
             // After a failed flush, the contents of the disk are unknown.
             true => ProposeError::Lost,
             false => ProposeError::NoSpace,

@@ -232,12 +232,22 @@ pub(super) fn put_append(
 /// Precedes the header of a request whose sender knows of a recovery. No group's name has this hash.
 pub(crate) const RECOVERY_PREFIX: u64 = 0;
 
-/// Returns the recovery that a request names and the recoveries of its group, or 0, and the bytes from its header on.
-pub(crate) fn take_recovery(bytes: &[u8]) -> ((u64, u32), &[u8]) {
+/// What the sender of a request knew of recoveries. It follows [`RECOVERY_PREFIX`].
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct KnownRecoveries {
+    /// When the last recovery of any group was announced.
+    pub(crate) last_at: u64,
+    /// The number of recoveries of the target group in the sender's catalogue.
+    pub(crate) count: u32,
+}
+
+/// Returns what a request says about recoveries, and the bytes from its header on.
+pub(crate) fn take_recoveries(bytes: &[u8]) -> (KnownRecoveries, &[u8]) {
     match postcard::take_from_bytes::<u64>(bytes) {
-        Ok((RECOVERY_PREFIX, rest)) => postcard::take_from_bytes(rest).unwrap_or(((0, 0), bytes)),
-        _ => ((0, 0), bytes),
+        Ok((RECOVERY_PREFIX, rest)) => postcard::take_from_bytes(rest).ok(),
+        _ => None,
     }
+    .unwrap_or((KnownRecoveries::default(), bytes))
 }
 
 /// Decodes the header and returns it with the remaining bytes.

@@ -182,7 +182,9 @@ impl GroupState {
         let options = CallOptions { within, key: PartitionKey(self.id), ..CallOptions::default() };
         let call = crate::engine::call_any_size(&self.rpc, &peer, method, options, |into| {
             if recovery > 0 && peer.supports(Capabilities::RECOVERIES) {
-                into.encode(&(wire::RECOVERY_PREFIX, recovery, self.recorded_recoveries()));
+                let count = self.recorded_recoveries();
+                into.encode(&wire::RECOVERY_PREFIX);
+                into.encode(&wire::KnownRecoveries { last_at: recovery, count });
             }
             into.encode(&wire::Header { group: self.id });
             into.put(body);

@@ -13,6 +13,9 @@
 //! The reverse also happens: lost voters return with their old majority, and reach no recovered log. So a request
 //! also says how often the catalogue records that its group was recovered, and an older log refuses it.
 //!
+//! A lost node may also have ended a group that has been recovered since, or be about to. Neither its
+//! notification nor its request ends the recovered logs.
+//!
 //! A recovery is identified by the Unix time of its announcement in milliseconds. 0 stands for none.
 
 use std::sync::{
@@ -23,7 +26,11 @@ use std::sync::{
 use purlin_net::rpc::{CallError, Rejection};
 
 use super::{GroupState, Role};
-use crate::engine::Engine;
+use crate::{
+    Raft,
+    engine::{Engine, recovery::Epoch, wire::KnownRecoveries},
+    hosted::Request,
+};
 
 /// The text of a refusal, before the recovery. Nodes parse it, so it must not change.
 const REFUSAL: &str = "the request was made before the recovery at ";
@@ -98,16 +105,41 @@ impl GroupState {
     }
 
     /// Whether the log of `engine` has missed a recovery, according to another node's request.
-    pub(crate) fn is_older_than(&self, engine: &Engine, known: u64, recoveries: u32) -> bool {
+    pub(crate) fn is_older_than(&self, engine: &Engine, known: KnownRecoveries) -> bool {
         // The latest recovery can have a lower count, if it has continued from an old log.
         let own = engine.epoch().recoveries;
-        own < recoveries && (own == 0 || known > self.recoveries.last()) && !engine.is_blank()
+        own < known.count
+            && (own == 0 || known.last_at > self.recoveries.last())
+            && !engine.is_blank()
     }
 
     /// As [`GroupState::is_older_than`], according to this node's catalogue. Such a log is not excluded,
     /// because it may be the last copy.
     pub(crate) fn is_replaced(&self, engine: &Engine) -> bool {
-        self.recoveries.last() > 0 && self.is_older_than(engine, 0, self.recorded_recoveries())
+        let recorded = || KnownRecoveries { last_at: 0, count: self.recorded_recoveries() };
+        self.recoveries.last() > 0 && self.is_older_than(engine, recorded())
+    }
+
+    /// Whether the group has continued without the logs of `epoch`.
+    pub(crate) fn has_outlived(&self, epoch: Epoch) -> bool {
+        match self.engine().map(|it| it.epoch()).filter(|own| own.recoveries > 0) {
+            Some(own) => epoch != own && epoch.recoveries <= own.recoveries,
+            None => epoch.recoveries < self.recorded_recoveries(),
+        }
+    }
+
+    /// Whether `command` ends a shard, and its sender's catalogue lacks the shard's last recovery. The
+    /// sender may then follow the lost logs of `main`, whose table no longer has the shard.
+    pub(crate) fn is_outdated_end(
+        &self,
+        engine: &Engine,
+        known: KnownRecoveries,
+        command: &[u8],
+    ) -> bool {
+        self.recoveries.last() > 0
+            && known.count < engine.epoch().recoveries
+            && self.name.starts_with(Raft::PLACED_PREFIX)
+            && Request::End.encode() == command
     }
 
     /// Lets the commands of a working group continue through the coming `recovery` of other groups.

@@ -7,7 +7,7 @@
 //! founder that would recreate it. Client nodes are also notified and drop their handles.
 //!
 //! The tombstone lists the group's log numbers, because a new group may reuse the name on nodes
-//! that have no tombstone.
+//! that have no tombstone. It also has their epoch, because a recovery can lose the end.
 
 use std::{
     collections::BTreeMap,
@@ -27,7 +27,7 @@ use tokio::time::Instant;
 
 use super::{Inner, ManageError, Raft, group_id, management::manage_error};
 use crate::{
-    engine::{Engine, identity, wire},
+    engine::{Engine, identity, recovery::Epoch, wire},
     group::GroupState,
     hosted::Request,
 };
@@ -45,6 +45,8 @@ pub(super) struct Tombstone {
     at: WallTime,
     /// The log numbers of its members.
     logs: Vec<u64>,
+    /// The epoch of those logs. It is stored as that of any log, not with the other fields.
+    epoch: Epoch,
 }
 
 impl Tombstone {
@@ -53,18 +55,18 @@ impl Tombstone {
         words.flat_map(u64::to_le_bytes).collect()
     }
 
-    fn decode(bytes: &[u8]) -> Option<Self> {
+    fn decode(bytes: &[u8], epoch: Epoch) -> Option<Self> {
         let (words, []) = bytes.as_chunks::<8>() else { return None };
         let mut words = words.iter().copied().map(u64::from_le_bytes);
-        Some(Self { at: WallTime::from_millis(words.next()?), logs: words.collect() })
+        Some(Self { at: WallTime::from_millis(words.next()?), logs: words.collect(), epoch })
     }
 }
 
 /// Loads the tombstones stored in `log`.
 pub(super) fn load_tombstones(log: &SharedLog) -> BTreeMap<u64, Tombstone> {
     let of = |id: GroupId| {
-        let kept = identity::ended(&log.group(id))?;
-        Some((id.0, Tombstone::decode(&kept)?))
+        let log = log.group(id);
+        Some((id.0, Tombstone::decode(&identity::ended(&log)?, Epoch::of(&log))?))
     };
     log.groups().into_iter().filter_map(of).collect()
 }
@@ -79,7 +81,7 @@ fn evict_oldest(ended: &mut BTreeMap<u64, Tombstone>, most: usize) -> Option<u64
 
 /// Deletes `group` after its final entry is applied, and notifies the other nodes.
 pub(super) async fn end(of: Weak<Inner>, group: u64, engine: Engine) {
-    let logs = engine.logs();
+    let (logs, epoch) = (engine.logs(), engine.epoch());
     let (members, mut backoff) = (engine.status(), BACKOFF);
     let is_member =
         |name: &NodeName| members.voters.contains(name) || members.learners.contains(name);
@@ -87,7 +89,7 @@ pub(super) async fn end(of: Weak<Inner>, group: u64, engine: Engine) {
         // If the node is shutting down, its log still has the final entry for the next start.
         let Some(raft) = of.upgrade().map(Raft) else { return };
         let is_placed = raft.is_placed(group);
-        match raft.delete_ended(group, logs.clone()).await {
+        match raft.delete_ended(group, logs.clone(), epoch).await {
             Ok(()) => {
                 // Notify all nodes, because non-members may have handles too.
                 for node in &raft.0.cluster.view().members {
@@ -106,16 +108,18 @@ pub(super) async fn end(of: Weak<Inner>, group: u64, engine: Engine) {
     }
 }
 
-/// Handles a notification that `group` has ended. The body lists its members' log numbers.
+/// Handles a notification that `group` has ended. The body has its members' log numbers, and
+/// their epoch unless the sender runs 0.1.2.
 pub(super) fn on_ended(raft: Raft, group: u64, mut request: RawRequest<'_, '_>, body: &[u8]) {
     let Some(responder) = request.responder.take() else { return };
-    let logs: Vec<u64> = match postcard::from_bytes(body) {
-        Ok(logs) => logs,
+    let (logs, epoch): (Vec<u64>, Epoch) = match postcard::take_from_bytes(body) {
+        Ok((logs, rest)) => (logs, postcard::from_bytes(rest).unwrap_or_default()),
         Err(error) => return responder.reject(&Rejection::new(error.to_string())),
     };
     let group_state =
         raft.0.groups.read().get(&group).map(|running| Arc::clone(&running.group_state));
     let is_affected = |group_state: Arc<GroupState>| match group_state.engine() {
+        _ if group_state.has_outlived(epoch) => false,
         // A member that was removed just before the end is not in `logs`, but its members are.
         Some(engine) => {
             let mut known = engine.logs().into_iter().chain([engine.id()]);
@@ -127,7 +131,7 @@ pub(super) fn on_ended(raft: Raft, group: u64, mut request: RawRequest<'_, '_>, 
     };
     if group_state.is_some_and(is_affected) {
         tokio::spawn(async move {
-            if let Err(error) = raft.delete_ended(group, logs).await {
+            if let Err(error) = raft.delete_ended(group, logs, epoch).await {
                 // This node's next request to the group triggers another notification.
                 tracing::warn!(group, %error, "could not delete an ended group yet");
             }
@@ -170,7 +174,7 @@ impl Raft {
     #[doc(hidden)]
     pub async fn end_lasting(&self, name: &str, within: Duration) -> Result<(), ManageError> {
         let id = group_id(name);
-        if self.has_ended(id) {
+        if self.is_ended(name) {
             return Ok(());
         }
         let group_state = self.group_state(name)?;
@@ -193,8 +197,24 @@ impl Raft {
     }
 
     /// Whether this node has a tombstone for the group with the number `id`.
-    pub(super) fn has_ended(&self, id: u64) -> bool {
+    pub(super) fn has_tombstone(&self, id: u64) -> bool {
         self.0.ended.lock().contains_key(&id)
+    }
+
+    /// Whether this node knows that the group `name` has ended, and that no recovery has lost the end.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_ended(&self, name: &str) -> bool {
+        let ended_after = self.0.ended.lock().get(&group_id(name)).map(|it| it.epoch.recoveries);
+        let recorded = || self.0.registrar.get().map_or(0, |it| it.recoveries(name));
+        ended_after.is_some_and(|recoveries| recoveries >= recorded())
+    }
+
+    /// Deletes the tombstone of a group whose end a recovery has lost. The caller holds `opening`.
+    pub(super) async fn forget_end(&self, log: &SharedLog, id: u64) -> io::Result<()> {
+        self.discard_log(log, id).await?;
+        self.0.ended.lock().remove(&id);
+        Ok(())
     }
 
     /// Notifies `peer` that `group` has ended, if this node has its tombstone.
@@ -204,12 +224,12 @@ impl Raft {
         // If this is lost, the peer's next request triggers it again.
         drop(self.0.rpc.rpc().call_raw(peer, wire::ENDED.id(), options, |into| {
             into.encode(&wire::Header { group });
-            into.encode(&tombstone.logs);
+            into.encode(&(&tombstone.logs, tombstone.epoch));
         }));
     }
 
     /// Deletes this node's data of an ended group, and stores a tombstone that lists `logs`.
-    async fn delete_ended(&self, id: u64, logs: Vec<u64>) -> io::Result<()> {
+    async fn delete_ended(&self, id: u64, logs: Vec<u64>, epoch: Epoch) -> io::Result<()> {
         let _guard = self.0.opening.lock().await;
         let Some(running) = self.0.groups.read().get(&id).cloned() else { return Ok(()) };
         let Some(log) = self.0.log.lock().clone() else { return Ok(()) };
@@ -219,9 +239,12 @@ impl Raft {
             running.group_state.end();
             return Ok(());
         };
-        let tombstone = Tombstone { at: self.0.clock.wall(), logs };
+        let tombstone = Tombstone { at: self.0.clock.wall(), logs, epoch };
         // Write the tombstone first, so that the next start can finish an interrupted cleanup.
         identity::mark_ended(&log.group(GroupId(id)), tombstone.encode()).await?;
+        if epoch != engine.epoch() {
+            epoch.store(&log.group(GroupId(id))).await?;
+        }
         let forgotten = {
             let mut ended = self.0.ended.lock();
             ended.insert(id, tombstone);
@@ -268,11 +291,15 @@ mod tests {
 
     #[test]
     fn the_oldest_tombstone_is_evicted_first() {
-        let tombstone =
-            |ms, logs: &[u64]| Tombstone { at: WallTime::from_millis(ms), logs: logs.to_vec() };
+        let epoch = Epoch::default();
+        let tombstone = |ms, logs: &[u64]| Tombstone {
+            at: WallTime::from_millis(ms),
+            logs: logs.to_vec(),
+            epoch,
+        };
         let of_two = tombstone(7, &[1, u64::MAX]);
-        assert_eq!(Tombstone::decode(&of_two.encode()), Some(of_two.clone()));
-        assert_eq!(Tombstone::decode(&of_two.encode()[1..]), None);
+        assert_eq!(Tombstone::decode(&of_two.encode(), epoch), Some(of_two.clone()));
+        assert_eq!(Tombstone::decode(&of_two.encode()[1..], epoch), None);
         let mut ended =
             BTreeMap::from([(1, of_two), (2, tombstone(5, &[])), (3, tombstone(6, &[]))]);
         assert_eq!(evict_oldest(&mut ended, 3), None);

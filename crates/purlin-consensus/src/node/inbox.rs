@@ -57,7 +57,7 @@ impl RawHandler for Inbox {
                 responder.reject(&Rejection::here(why));
             }
         };
-        let ((recovery, recoveries), message) = wire::take_recovery(request.body);
+        let (known, message) = wire::take_recoveries(request.body);
         let (head, body) = match wire::take_header(message) {
             Ok(taken) => taken,
             Err(error) => return reject(&mut request, error.to_string()),
@@ -100,15 +100,19 @@ impl RawHandler for Inbox {
         };
         let is_command = matches!(self.kind, RequestKind::Propose);
         let uses_state = is_command || matches!(self.kind, RequestKind::Query | RequestKind::Index);
-        if uses_state && recoveries > 0 && group_state.is_older_than(&engine, recovery, recoveries)
-        {
+        if uses_state && known.count > 0 && group_state.is_older_than(&engine, known) {
             return reject(&mut request, "the group was recovered without this log".to_owned());
         }
-        if uses_state
-            && request.peer.supports(Capabilities::RECOVERIES)
-            && let Err(rejection) = group_state.check_recovery(recovery, is_command)
-        {
-            return refuse_outdated(&engine, request, is_command, &rejection);
+        if uses_state && request.peer.supports(Capabilities::RECOVERIES) {
+            if let Err(rejection) = group_state.check_recovery(known.last_at, is_command) {
+                return refuse_outdated(&engine, request, is_command, &rejection);
+            }
+            if is_command && group_state.is_outdated_end(&engine, known, body) {
+                return reject(
+                    &mut request,
+                    "the sender has missed a recovery of the shard".to_owned(),
+                );
+            }
         }
         match self.kind {
             RequestKind::Member(_)

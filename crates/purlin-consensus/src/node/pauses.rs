@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use purlin_core::{Instant, NodeName};
 use tokio::time::{sleep, timeout};
 
-use super::Inner;
+use super::{Inner, Raft};
 use crate::engine::Engine;
 
 /// The shortest pause that counts. A recovery takes longer than this to confirm that the majority is lost.
@@ -27,13 +27,15 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 pub(super) struct Pauses {
     /// When this node was last seen running.
     ran_at: Instant,
+    /// When it has started, or has last resumed from a pause.
+    running_since: Instant,
     /// The groups that wait for their voters' epochs, each with the end of the last pause.
     waiting: BTreeMap<u64, Instant>,
 }
 
 impl Pauses {
     pub(super) fn new(now: Instant) -> Arc<Mutex<Self>> {
-        Arc::new(Mutex::new(Self { ran_at: now, waiting: BTreeMap::new() }))
+        Arc::new(Mutex::new(Self { ran_at: now, running_since: now, waiting: BTreeMap::new() }))
     }
 }
 
@@ -47,6 +49,7 @@ impl Inner {
         if pause < PAUSE_MIN + self.config.timing.election_max {
             return;
         }
+        pauses.running_since = now;
         for engine in self.engines(|engine| Some(engine.clone())) {
             pauses.waiting.insert(engine.group(), now);
             let pauses = Arc::clone(&self.pauses);
@@ -65,6 +68,17 @@ impl Inner {
         // After a pause, a message can arrive before any timer has fired.
         self.detect_pause();
         self.pauses.lock().waiting.contains_key(&group)
+    }
+}
+
+impl Raft {
+    /// Returns when this node has started or has last resumed from a pause, on the continuous clock. It may have
+    /// missed a recovery before then.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn running_since(&self) -> Instant {
+        self.0.detect_pause();
+        self.0.pauses.lock().running_since
     }
 }
 

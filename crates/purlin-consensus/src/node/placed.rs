@@ -37,6 +37,12 @@ impl Raft {
         groups.iter().any(|it| it.name.starts_with(Self::PLACED_PREFIX) && it.is_excluded())
     }
 
+    /// Whether the open group `name` was recovered or given up without this node's log.
+    #[must_use]
+    pub fn is_excluded(&self, name: &str) -> bool {
+        self.group_state(name).is_ok_and(|it| it.is_excluded())
+    }
+
     pub(super) fn is_placed(&self, id: u64) -> bool {
         let groups = self.0.groups.read();
         groups.get(&id).is_some_and(|it| it.group_state.name.starts_with(Self::PLACED_PREFIX))

@@ -176,8 +176,10 @@ impl Raft {
         if !yes_lose {
             return Ok(recovery);
         }
-        if let Some(registrar) = self.0.registrar.get() {
-            registrar.before_recovery().await;
+        if let Some(registrar) = self.0.registrar.get()
+            && let Some(why) = registrar.before_recovery(name).await
+        {
+            return refused(why);
         }
         group_state.forget_session();
         group_state.end_exemption();

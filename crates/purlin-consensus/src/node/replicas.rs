@@ -84,9 +84,9 @@ pub trait Registrar: Send + Sync + 'static {
         false
     }
 
-    /// Notifies the other nodes that this node is about to recover a group.
-    fn before_recovery(&self) -> BoxFuture<'static, ()> {
-        Box::pin(std::future::ready(()))
+    /// Prepares the cluster for this node's recovery of `group`, or explains why that must wait.
+    fn before_recovery<'a>(&'a self, _group: &'a str) -> BoxFuture<'a, Option<String>> {
+        Box::pin(std::future::ready(None))
     }
 
     /// Returns the encoded requests that a recovered group applies first. Each may apply twice.
@@ -246,7 +246,7 @@ impl Raft {
                     Replica { is_damaged: true, ..replica_of(&engine) }
                 }
                 Ok(engine) => replica_of(&engine),
-                Err(_) if self.has_ended(id.0) => return None,
+                Err(_) if self.has_tombstone(id.0) => return None,
                 Err(_) => {
                     let is_damaged = identity::is_repaired(&log.group(id));
                     Replica {
@@ -337,12 +337,6 @@ impl Raft {
     #[must_use]
     pub fn is_open(&self, name: &str) -> bool {
         self.group_state(name).is_ok()
-    }
-
-    /// Whether this node knows that the group `name` has ended.
-    #[must_use]
-    pub fn is_ended(&self, name: &str) -> bool {
-        self.has_ended(group_id(name))
     }
 
     /// Returns the reachable nodes that have opened the group `name`, may vote, and can take a replica.

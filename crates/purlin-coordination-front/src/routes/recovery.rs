@@ -81,8 +81,9 @@ async fn steps_of(context: &Context, catalogue: &Catalogue, survey: &Survey) -> 
         (survey.recovery(), context.host().service::<ShardsCapability>().shards());
     // A shard is judged only once `main` works, which must say whether a store has it.
     let main_works = steps.iter().all(|step| step.group != MAIN);
-    for step in
-        steps.iter_mut().filter(|it| matches!(it.remedy, Remedy::Empty(_) | Remedy::Abandon))
+    for step in steps
+        .iter_mut()
+        .filter(|it| matches!(it.remedy, Remedy::Empty(_) | Remedy::Abandon | Remedy::Unused))
     {
         let has_voters = !step.voters.is_empty()
             && step.voters.iter().all(|it| survey.replicas.contains_key(it));
@@ -91,6 +92,7 @@ async fn steps_of(context: &Context, catalogue: &Catalogue, survey: &Survey) -> 
             Some(GroupMembers::Balancer) if !main_works || shards.has_group(&step.group).await => {
                 step.remedy = Remedy::Impossible
             }
+            _ if step.remedy == Remedy::Unused => {}
             Some(GroupMembers::Balancer) => step.remedy = Remedy::Abandon,
             None if step.group != MAIN => {}
             // Its first voters are gone, so none would found it again.
@@ -187,8 +189,7 @@ fn check_lost(
         );
     }
     let view = node.cluster().view();
-    let recovered =
-        Vec::from_iter(steps.iter().filter(|it| !matches!(it.remedy, Remedy::Working(_))));
+    let recovered = Vec::from_iter(steps.iter().filter(|it| !it.remedy.only_discards()));
     let voters = BTreeSet::from_iter(recovered.iter().flat_map(|step| &step.voters));
     if let Some(older) = survey.without_method.iter().find(|it| voters.contains(it)) {
         return refuse(format!(

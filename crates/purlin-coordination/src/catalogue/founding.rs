@@ -118,13 +118,22 @@ impl Registrar for Hooks {
         data.is_some_and(|data| data.hang_alarm().is_some())
     }
 
-    fn before_recovery(&self) -> BoxFuture<'static, ()> {
-        // `purlin recover` makes one announcement for all groups.
-        let inner = self.0.upgrade().filter(|it| !it.is_recovering.load(Ordering::Relaxed));
+    fn before_recovery<'a>(&'a self, group: &'a str) -> BoxFuture<'a, Option<String>> {
         Box::pin(async move {
-            if let Some(inner) = inner {
-                Catalogue(inner).announce_recovery().await;
+            let catalogue = Catalogue(self.0.upgrade()?);
+            let is_one_of_all = catalogue.0.is_recovering.load(Ordering::Relaxed);
+            // An operator may recover a single shard while `main` is down.
+            if let Some(table) = catalogue.shard_table()
+                && let Err(why) = table.confirm_shard(group).await
+                && is_one_of_all
+            {
+                return Some(format!("a shard is recovered only while main works: {why}"));
             }
+            // `purlin recover` makes one announcement for all groups.
+            if !is_one_of_all {
+                catalogue.announce_recovery().await;
+            }
+            None
         })
     }
 

@@ -17,16 +17,6 @@ use super::{Catalogue, MAIN, record::Record};
 const STALLED_AFTER: Duration = Duration::from_secs(30);
 const CONFIRM_WITHIN: Duration = Duration::from_millis(300);
 
-/// What the shards tell the catalogue about their sizes.
-pub(super) struct ShardSizes {
-    /// Whether this node can be given replicas.
-    is_host: bool,
-    /// Returns the number of voters that a shard should have.
-    pub(super) wanted: Box<WantedSize>,
-}
-
-type WantedSize = dyn Fn(&str) -> Option<usize> + Send + Sync;
-
 /// The groups whose vote this node waits for, each with the position of its record, and the time of their
 /// last progress.
 #[derive(Debug, Default)]
@@ -35,15 +25,6 @@ pub(super) struct Growth(Option<(Positions, Instant)>);
 type Positions = Vec<(String, Option<(u32, u64)>)>;
 
 impl Catalogue {
-    /// Registers the source of the shards' wanted sizes. Only the first call counts.
-    pub fn size_shards_with(
-        &self,
-        is_host: bool,
-        wanted: impl Fn(&str) -> Option<usize> + Send + Sync + 'static,
-    ) {
-        self.0.shard_sizes.get_or_init(|| ShardSizes { is_host, wanted: Box::new(wanted) });
-    }
-
     /// Lists the groups whose vote this node waits for. The records of `outdated` still list its lost log.
     pub(super) async fn expected_votes(
         &self,
@@ -78,8 +59,8 @@ impl Catalogue {
         let is_expected = |group: &str, record: &Record| match self.owner(group) {
             Some(GroupMembers::Main) => main.votes && self.open_group(group),
             Some(GroupMembers::Balancer) => {
-                let sizes = self.0.shard_sizes.get().filter(|it| it.is_host);
-                let size = sizes.and_then(|it| (it.wanted)(group));
+                let table = self.shard_table().filter(|it| it.is_host());
+                let size = table.and_then(|it| it.wanted_size(group));
                 size.is_some_and(|size| record.voters.len() < size)
             }
             _ => is_growing(group) && (is_starting || raft.is_open(group)),

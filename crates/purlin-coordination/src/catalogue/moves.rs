@@ -95,7 +95,7 @@ impl Catalogue {
                     return !has_voters(replica, |set| Some(set) == main_voters.as_ref());
                 }
                 Some(GroupMembers::Balancer) => {
-                    self.0.shard_sizes.get().and_then(|it| (it.wanted)(group))
+                    self.shard_table().and_then(|it| it.wanted_size(group))
                 }
                 _ => wanted.iter().find(|(name, _)| name == group).map(|(_, it)| it.size),
             };

@@ -16,6 +16,8 @@ use super::{
     survey::{Failures, RecoveryParts},
 };
 
+const WRITE_BACK_ATTEMPTS: u32 = 3;
+
 /// What a recovery does with one group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Step {
@@ -46,11 +48,19 @@ pub enum Remedy {
     Impossible,
     /// Under this leader. The group was recovered before, and excluded logs have returned since.
     Working(NodeName),
+    /// Nowhere: no store has the shard, because a recovery has lost its creation. Only excluded logs remain.
+    Unused,
     /// Not yet: this node has a log, but its program has not opened the group.
     Unopened(NodeName),
 }
 
 impl Remedy {
+    /// Whether the step only discards excluded logs, and so needs no node to be named as lost.
+    #[must_use]
+    pub fn only_discards(&self) -> bool {
+        matches!(self, Self::Working(_) | Self::Unused)
+    }
+
     /// Returns the node that becomes the only voter.
     fn new_voter(&self) -> Option<&NodeName> {
         match self {
@@ -126,6 +136,10 @@ impl Survey {
     fn step(&self, group: &str, replicas: &BTreeMap<&NodeName, &Replica>) -> Option<Step> {
         let (newest, record) = (newest(replicas), self.records.get(group));
         let (damaged, kept) = without_damaged(replicas);
+        let is_unused = group.starts_with(Raft::PLACED_PREFIX)
+            && newest.is_none()
+            && record.is_none()
+            && replicas.values().any(|it| it.is_excluded);
         let sets: Vec<Vec<(&NodeName, u64)>> =
             match (newest.filter(|(_, it)| !it.voters.is_empty()), record) {
                 (Some((_, it)), _) => it
@@ -136,7 +150,7 @@ impl Survey {
                 (None, Some(record)) => {
                     vec![record.voters.iter().map(|(node, log)| (node, *log)).collect()]
                 }
-                (None, None) if group == MAIN && self.has_copy => vec![Vec::new()],
+                (None, None) if is_unused || (group == MAIN && self.has_copy) => vec![Vec::new()],
                 (None, None) => {
                     vec![self.stalled_founders(group, replicas)?.iter().map(|it| (it, 0)).collect()]
                 }
@@ -172,6 +186,7 @@ impl Survey {
                 Remedy::Working(node.clone())
             }
             _ if can_elect => return None,
+            _ if is_unused => Remedy::Unused,
             (_, Some((node, _))) => Remedy::Unopened((*node).clone()),
             (Some((node, it)), None) => {
                 Remedy::Copy(node.clone(), it.last.map_or(0, |(_, index)| index))
@@ -185,7 +200,7 @@ impl Survey {
         let discards = |node: &NodeName, it: &Replica| match &remedy {
             // A log without entries is excluded too, if it has a vote.
             Remedy::Copy(kept, _) | Remedy::Empty(kept) => node != kept && it.is_open,
-            Remedy::Working(_) => it.is_excluded,
+            Remedy::Working(_) | Remedy::Unused => it.is_excluded,
             Remedy::Abandon | Remedy::Impossible | Remedy::Unopened(_) => false,
         };
         let discarding = replicas
@@ -207,15 +222,21 @@ impl Catalogue {
         }
         // A group's wanted size is stored before its recovery, because no later survey could tell the size.
         // The node that recovers `main` stores that one itself.
-        let (growing, others): (Vec<_>, Vec<_>) =
-            steps.iter().partition(|it| it.group != MAIN && self.has_own_members(&it.group));
+        let grows = |it: &&Step| it.group != MAIN && self.has_own_members(&it.group);
+        // A shard waits for the write-back, or it could take writes and then be replaced.
+        let (later, others): (Vec<_>, Vec<_>) =
+            steps.iter().partition(|it| grows(it) || it.group.starts_with(Raft::PLACED_PREFIX));
         let mut failures = self.recover_on_each(recoveries(&others)).await;
         if let Some(main) =
             others.iter().find(|it| it.group == MAIN && it.remedy.new_voter().is_some())
             && !failures.contains_key(MAIN)
         {
             // A member that fails here is asked again before its group is founded.
-            self.write_back(None).await;
+            for _ in 0..WRITE_BACK_ATTEMPTS {
+                if self.write_back(None).await {
+                    break;
+                }
+            }
             if matches!(main.remedy, Remedy::Empty(_))
                 && self.0.wants_autopilot
                 && let Err(error) = self.set_first_autopilot().await
@@ -223,7 +244,7 @@ impl Catalogue {
                 tracing::warn!(%error, "the autopilot is off: run `purlin autopilot on`");
             }
         }
-        let wanted = growing.iter().filter_map(|it| {
+        let wanted = later.iter().copied().filter(grows).filter_map(|it| {
             let size = self.former_size(&it.group, it.voters.len());
             let voters = [it.remedy.new_voter()?.clone()].into();
             Some((it.group.clone(), Some(Wanted::growing(size, voters))))
@@ -231,9 +252,10 @@ impl Catalogue {
         let abandoned = steps.iter().filter(|it| it.remedy == Remedy::Abandon);
         let abandoned = Vec::from_iter(abandoned.map(|it| it.group.clone()));
         let wanted = Vec::from_iter(wanted);
-        let groups = Vec::from_iter(wanted.iter().map(|it| &it.0).chain(&abandoned).cloned());
+        let waiting = later.iter().filter(|it| it.remedy.new_voter().is_some());
+        let groups = Vec::from_iter(waiting.map(|it| &it.group).chain(&abandoned).cloned());
         match self.set_wanted(wanted).await.and(self.remove(&abandoned).await) {
-            Ok(()) => failures.extend(self.recover_on_each(recoveries(&growing)).await),
+            Ok(()) => failures.extend(self.recover_on_each(recoveries(&later)).await),
             Err(error) => {
                 let text = format!("the catalogue was not updated: {error}");
                 failures.extend(groups.into_iter().map(|group| (group, (text.clone(), true))));
@@ -241,13 +263,14 @@ impl Catalogue {
         }
         let mut discards = BTreeMap::<_, RecoveryParts>::new();
         for step in steps.iter().filter(|it| !failures.contains_key(&it.group)) {
-            if let Remedy::Copy(node, _) | Remedy::Empty(node) | Remedy::Working(node) =
-                &step.remedy
-            {
-                for other in step.discarding.union(&step.damaged) {
-                    let discard = (step.group.clone(), RecoveryPart::Discard(node.clone()));
-                    discards.entry(other.clone()).or_default().push(discard);
-                }
+            for other in step.discarding.union(&step.damaged) {
+                let node = match &step.remedy {
+                    Remedy::Copy(node, _) | Remedy::Empty(node) | Remedy::Working(node) => node,
+                    Remedy::Unused => other,
+                    Remedy::Abandon | Remedy::Impossible | Remedy::Unopened(_) => continue,
+                };
+                let discard = (step.group.clone(), RecoveryPart::Discard(node.clone()));
+                discards.entry(other.clone()).or_default().push(discard);
             }
         }
         failures.extend(self.recover_on_each(discards).await);

@@ -24,8 +24,8 @@ impl Catalogue {
         )
     }
 
-    /// Asks all reachable members to write back the record of `group`, or all records. Returns `false` if one
-    /// has replied that it could not.
+    /// Asks all reachable members to write back the record of `group`, or all records and the shard table.
+    /// Returns `false` if one has replied that it could not.
     #[purlin_macros::compiled_once]
     pub(super) async fn write_back(&self, group: Option<&str>) -> bool {
         let request = group.map(str::to_owned);
@@ -40,7 +40,14 @@ impl Catalogue {
         if !self.may_use_main() || group.is_some_and(|it| !self.has_record(it)) {
             return true;
         }
-        self.0.kv.get().is_some()
-            && matches!(timeout(WRITE_WITHIN, self.refresh(false)).await, Ok(Ok(())))
+        let written = async {
+            self.refresh(false).await.ok()?;
+            let table = self.shard_table().filter(|_| group.is_none());
+            if let Some((table, lost)) = table.zip(self.copy().lost_revisions()) {
+                table.written_back(lost.end).await;
+            }
+            Some(())
+        };
+        self.0.kv.get().is_some() && timeout(WRITE_WITHIN, written).await == Ok(Some(()))
     }
 }

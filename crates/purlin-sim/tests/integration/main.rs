@@ -21,6 +21,7 @@ mod guards;
 mod halts;
 mod history;
 mod job_service;
+mod lost_changes;
 mod lost_writes;
 mod network;
 mod nodes;

@@ -39,8 +39,7 @@ impl Reports {
     /// Whether `step` would delete a log that the operator believed to be gone. It may have the lost writes.
     pub(super) fn discards_returned_log(&self, step: &Step, survey: &Survey) -> bool {
         let mut nodes = step.discarding.intersection(&self.absent);
-        matches!(step.remedy, Remedy::Working(_))
-            && nodes.any(|node| has_old_log(survey, node, &step.group))
+        step.remedy.only_discards() && nodes.any(|node| has_old_log(survey, node, &step.group))
     }
 
     /// Records the `steps` that `survey` has led to. Without `failures`, they were not tried.
@@ -60,7 +59,7 @@ impl Reports {
             let first = (now.clone(), recoveries(survey, &step.group));
             let (known, _) = self.groups.entry(step.group.clone()).or_insert(first);
             // A later step must not hide what the recovery has lost.
-            match known.done && (done || matches!(step.remedy, Remedy::Working(_))) {
+            match known.done && (done || step.remedy.only_discards()) {
                 true => (known.done, known.problem) = (now.done, now.problem),
                 false => *known = now,
             }
@@ -82,8 +81,7 @@ impl Reports {
         self.find_returned(survey);
         // An unfinished step that is no longer needed has taken effect after all, or its group did not need it.
         self.groups.retain(|group, (report, before)| {
-            let is_needed =
-                |it: &Step| it.group == *group && !matches!(it.remedy, Remedy::Working(_));
+            let is_needed = |it: &Step| it.group == *group && !it.remedy.only_discards();
             if report.done || steps.iter().any(is_needed) {
                 return true;
             }
@@ -217,6 +215,12 @@ fn describe<'a>(step: &'a Step, survey: &Survey) -> (&'static str, Option<&'a No
                 "works; the logs on {discarding} belong to an earlier history of it, and are discarded with the writes that only they have"
             ),
         ),
+        Remedy::Unused => {
+            let text = format!(
+                "no store has this shard since a recovery; the logs on {discarding} are discarded with their writes"
+            );
+            ("discard", None, text)
+        }
         Remedy::Unopened(node) if survey.replicas[node][&step.group].log == 0 => {
             let text = format!(
                 "only {node} has a copy, and its log is damaged: stop it, run `purlin raft log repair`, start it and repeat"

@@ -1,0 +1,34 @@
+//! What the catalogue needs from the shard table, which a higher crate keeps.
+
+use std::sync::Arc;
+
+use purlin_host::BoxFuture;
+
+use super::Catalogue;
+
+/// This node's copy of the shard table.
+pub trait ShardTable: Send + Sync {
+    /// Whether this node can be given replicas.
+    fn is_host(&self) -> bool;
+
+    /// Returns the number of voters that the shard `group` should have.
+    fn wanted_size(&self, group: &str) -> Option<usize>;
+
+    /// Waits until `main` has what its recovery at revision `recovery` has lost, and this copy still had.
+    fn written_back(&self, recovery: u64) -> BoxFuture<'_, ()>;
+
+    /// Keeps older copies of the table from replacing the shard `group`, or explains why that has failed.
+    fn confirm_shard<'a>(&'a self, group: &'a str) -> BoxFuture<'a, Result<(), String>>;
+}
+
+impl Catalogue {
+    /// Registers the shard table. Only the first call counts.
+    pub fn use_shard_table(&self, table: &Arc<dyn ShardTable>) {
+        // The table owns the catalogue, so a strong reference would be a cycle.
+        self.0.shard_table.get_or_init(|| Arc::downgrade(table));
+    }
+
+    pub(super) fn shard_table(&self) -> Option<Arc<dyn ShardTable>> {
+        self.0.shard_table.get()?.upgrade()
+    }
+}
