@@ -73,7 +73,7 @@ pub const KNOWN: &[Known] = &[
     },
     Known {
         fault: "A recovery continues each group from its own newest copy, so the groups can lose different writes",
-        actions: &[Action::LoseMajority],
+        actions: &[Action::LoseMajority, Action::LoseAndReturn],
         signs: &[
             (Violation::JobWithoutEffect, ""),
             (Violation::EffectWithoutEvent, ""),

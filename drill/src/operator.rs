@@ -1,19 +1,18 @@
 //! The operator: a script that follows the manual, and continues as soon as exit codes and readiness allow.
 //!
-//! This module changes the machines. [`backups`], [`cells`] and [`secrets`] have the other tasks, and
-//! [`commands`] runs Purlin's real commands.
+//! This module changes the machines. [`backups`], [`cells`], [`recovery`] and [`secrets`] have the other tasks,
+//! and [`commands`] runs Purlin's real commands.
 
 mod backups;
 mod cells;
 mod commands;
+mod recovery;
 mod secrets;
 
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
 use purlin::core::Rng;
 use purlin_client::Request;
-use serde_json::Value;
 
 use self::commands::ok_if;
 use crate::{
@@ -50,7 +49,8 @@ impl Drill {
             }
             Action::LoseMachine if !self.has_earlier() => self.lose_machine(rng).await,
             Action::ReplaceMachine | Action::LoseMachine => self.replace_machine(rng).await,
-            Action::LoseMajority => self.lose_majority(rng).await,
+            Action::LoseAndReturn if !self.has_earlier() => self.lose_and_return(rng).await,
+            Action::LoseMajority | Action::LoseAndReturn => self.lose_majority(rng).await,
             Action::Restore => self.restore(rng).await,
             Action::Deploy => self.deploy(Release::Two, rng).await,
             Action::RollBack => self.deploy(Release::One, rng).await,
@@ -62,12 +62,16 @@ impl Drill {
             Action::Backup => self.back_up(rng).await,
             Action::Reshard => {
                 let _cluster = self.cluster.read().await;
-                let line = format!("shards reshard {NAME} --count {}", 1 + rng.below(4));
-                self.maybe_interrupted(self.shuffled(rng)[0], &line, rng).await;
-                self.repeat(&line, rng).await.map(drop)
+                self.reshard(rng).await
             }
             other => unreachable!("{other} is a fault"),
         }
+    }
+
+    async fn reshard(&self, rng: &mut Rng) -> Done {
+        let line = format!("shards reshard {NAME} --count {}", 1 + rng.below(4));
+        self.maybe_interrupted(self.shuffled(rng)[0], &line, rng).await;
+        self.repeat(&line, rng).await.map(drop)
     }
 
     /// Starts the founders, and the other cell if there is one.
@@ -142,7 +146,11 @@ impl Drill {
         self.wait_until_ready().await?;
         self.replace_gateways(self.running().into_iter().filter(|it| *it != old).collect(), rng)
             .await?;
-        if rng.chance(0.5) {
+        self.remove_machine(old, rng.chance(0.5)).await
+    }
+
+    async fn remove_machine(&self, old: Name, drains: bool) -> Done {
+        if drains {
             let line = format!("drain {old} --remove");
             // A fault during the drain makes it exit 3. The machine is then discarded like a lost one.
             let remove = async || {
@@ -168,35 +176,6 @@ impl Drill {
         self.forget(old).await
     }
 
-    /// docs/operations/lost-majority.md.
-    async fn lose_majority(&self, rng: &mut Rng) -> Done {
-        let (_cluster, mut lost) = (self.cluster.write().await, self.shuffled(rng));
-        // The worst survivor is a node that has fallen behind.
-        let behind = lost.iter().position(|it| Some(*it) == self.last_hit.get());
-        let survivor = lost.swap_remove(behind.filter(|_| rng.chance(0.7)).unwrap_or(0));
-        self.note(&format!("  only {survivor} survives"));
-        for name in &lost {
-            self.discard(name).await?;
-        }
-        self.record.borrow_mut().recovered.push(self.calm_at.get()..self.now() + PROBE_WITHIN);
-        if self.has_earlier() {
-            self.recover_each_group(survivor, lost.len(), rng).await?;
-        } else {
-            let line = format!("recover --lost {} --yes-lose", lost.join(","));
-            self.maybe_interrupted(survivor, &line, rng).await;
-            self.repeat_on(survivor, &line).await?;
-            for _ in &lost {
-                self.add_machine().await?;
-            }
-        }
-        self.replace_gateways(self.running(), rng).await?;
-        self.resume_tenant(survivor).await?;
-        for name in lost {
-            self.forget(name).await?;
-        }
-        self.wait_for_voters().await
-    }
-
     /// Waits until the cluster tolerates a failure again.
     async fn wait_for_voters(&self) -> Done {
         let tolerates = async || match self.purlin(self.running()[0], "status").await? {
@@ -205,28 +184,6 @@ impl Drill {
         };
         self.until_ok("new voters", tolerates).await?;
         self.wait_until_ready().await
-    }
-
-    /// The steps for release 0.1.2, which has no `purlin recover`.
-    async fn recover_each_group(&self, survivor: Name, lost: usize, rng: &mut Rng) -> Done {
-        let groups = self.repeat("raft groups --output json", rng).await?;
-        let groups: Value = serde_json::from_str(&groups).map_err(|error| error.to_string())?;
-        let groups = groups["groups"].as_array().into_iter().flatten();
-        let recover = async |group| {
-            let line = format!("raft recover {group} --yes-lose");
-            let attempt = async || ok_if(self.purlin(survivor, &line).await, "nothing is lost");
-            self.until_ok(&line, attempt).await
-        };
-        // Each recovery takes several seconds.
-        try_join_all(groups.filter_map(|group| group["name"].as_str()).map(recover)).await?;
-        for _ in 0..lost {
-            self.add_machine().await?;
-        }
-        for group in ["main", TICKETS] {
-            let line = format!("raft members {group} --voters {}", self.running().join(","));
-            self.repeat(&line, rng).await?;
-        }
-        Ok(())
     }
 
     async fn add_machine(&self) -> Done {

@@ -20,6 +20,8 @@ pub enum Action {
     LoseMachine,
     /// Lose two of three machines, and recover on the third
     LoseMajority,
+    /// As lose-majority, but the third machine has missed a re-shard, and the lost ones return with their disks
+    LoseAndReturn,
     /// Lose all machines, and restore the last backup into a new cluster
     Restore,
     /// Restart each node with release 2 of the shop
@@ -80,6 +82,7 @@ impl Action {
             | Self::ReplaceMachine
             | Self::LoseMachine
             | Self::LoseMajority
+            | Self::LoseAndReturn
             | Self::Restore
             | Self::Deploy
             | Self::RollBack

@@ -67,6 +67,11 @@ fn the_shop_survives_a_machine_that_the_autopilot_replaces() {
 }
 
 #[test]
+fn the_shop_survives_lost_machines_that_return_after_a_recovery() {
+    assert_holds(&simulate(3, "3500:lose-and-return:3"));
+}
+
+#[test]
 fn no_reader_or_sink_skips_an_event_after_a_recovery_or_a_restore() {
     for (seed, schedule) in
         [(1, "167:partition:457 1013:lose-majority:373"), (2, "2500:backup:178 153:restore:320")]
