@@ -84,6 +84,9 @@ impl Drill {
         };
         self.until_ok("the returned nodes", discard).await?;
         self.members.borrow_mut().extend(names.iter().map(|name| (*name, Some(release))));
+        // Their configuration still names the former gateways.
+        let gateways = self.gateways.borrow().clone();
+        self.replace_gateways(gateways, rng).await?;
         for name in names {
             self.wait_for_voters().await?;
             self.remove_machine(name, true).await?;
