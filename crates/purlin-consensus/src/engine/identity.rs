@@ -216,6 +216,25 @@ impl Engine {
         self.0.id
     }
 
+    /// Waits until the log is loaded and lists members. Returns `false` if the group stops first.
+    pub(crate) async fn wait_for_members(&self) -> bool {
+        // openraft publishes the leadership before these metrics, from which the callers read the members.
+        let mut metrics = self.0.raft.metrics();
+        while metrics
+            .borrow_and_update()
+            .membership_config
+            .membership()
+            .voter_ids()
+            .next()
+            .is_none()
+        {
+            if metrics.changed().await.is_err() {
+                return false;
+            }
+        }
+        true
+    }
+
     /// Returns the log numbers of all members in the local configuration.
     pub(crate) fn logs(&self) -> Vec<u64> {
         let metrics = self.0.raft.metrics();

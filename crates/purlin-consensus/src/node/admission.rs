@@ -132,7 +132,7 @@ impl Task {
     async fn run(self) {
         // This comes first, so that no leader admits a number that the log is about to give up.
         if self.engine.former_id().is_some()
-            && self.wait_for_members().await
+            && self.engine.wait_for_members().await
             && self.engine.former_owner().as_ref() == Some(self.engine.me())
         {
             return self.reopen(ReopenMode::RestoreNumber, "this disk has returned to its member");
@@ -149,21 +149,10 @@ impl Task {
         }
     }
 
-    /// Waits until the log is loaded and lists members. Returns `false` if the group stops first.
-    async fn wait_for_members(&self) -> bool {
-        let mut changes = self.engine.watch_leadership();
-        while changes.now().voters.is_empty() {
-            if !changes.changed().await {
-                return false;
-            }
-        }
-        true
-    }
-
     /// Renumbers the log if it belongs to another member, after a disk copy or a rename of the
     /// node.
     async fn check_log_owner(&self) {
-        if self.wait_for_members().await && self.engine.has_foreign_log() {
+        if self.engine.wait_for_members().await && self.engine.has_foreign_log() {
             let why = "this disk holds the log of another member: rejoining as a new member";
             self.reopen(ReopenMode::RenumberIntact, why);
         }

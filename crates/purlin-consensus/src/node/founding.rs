@@ -26,10 +26,7 @@ impl Raft {
         let engine = self.engine(MAIN).ok()?;
         let (mut known, mut members) = (self.0.rpc.transport().history(), self.0.cluster.watch());
         let history = known.wait_for(Option::is_some).await.ok().and_then(|it| it.clone())?;
-        let mut changes = engine.watch_leadership();
-        while changes.now().voters.is_empty() {
-            changes.changed().await.then_some(())?;
-        }
+        engine.wait_for_members().await.then_some(())?;
         loop {
             let is_origin = History::new(engine.logs()).is_some_and(|it| it.is_same(&history));
             if is_origin || !engine.has_first_members() || engine.has_ended() {
