@@ -51,7 +51,10 @@ impl Drill {
             return Ok(written.out());
         };
         let (output, code) = (written.out() + &written.err(), failure.number());
-        let errors = output.lines().map(str::trim).filter(|it| it.starts_with("error"));
+        let is_error = |it: &&str| {
+            it.starts_with("error") || it.contains("no copy survives") || it.contains("FAILED")
+        };
+        let errors = output.lines().map(str::trim).filter(is_error);
         let texts: Vec<_> = failure.text().into_iter().chain(errors).collect();
         Err(format!("exit code {code} on {name}: {}", texts.join("; ")))
     }

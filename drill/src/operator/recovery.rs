@@ -51,11 +51,10 @@ impl Drill {
     pub(super) async fn lose_and_return(&self, rng: &mut Rng) -> Done {
         let (_cluster, survivor) = (self.cluster.write().await, self.shuffled(rng)[0]);
         let (since, release) = (self.calm_at.get(), self.release_of(survivor));
-        // The new shards need three nodes.
-        self.add_machine().await?;
-        self.wait_until_ready().await?;
         self.members.borrow_mut().insert(survivor, None);
         self.disturb(&[survivor], &Change::Kill).await?;
+        // The new shards need three nodes. An earlier start would move old shards off the survivor.
+        self.add_machine().await?;
         self.reshard(rng).await?;
         sleep(rng.jitter(LOST_WITHIN)).await;
         let lost = Vec::from_iter(self.shuffled(rng).into_iter().map(|it| (it, self.plan(it))));
