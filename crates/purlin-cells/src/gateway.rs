@@ -178,7 +178,7 @@ impl Gateway {
     }
 
     async fn follow_role(self: &Arc<Self>) {
-        let (mut following_since, mut known_recoveries) = (Instant::now(), 0);
+        let (mut following_since, mut known_recovery) = (Instant::now(), 0);
         loop {
             if self.is_leader() || self.group.leader().is_none() || !self.is_confirmed() {
                 following_since = Instant::now();
@@ -190,9 +190,9 @@ impl Gateway {
                 && self.still_leads(term).await
             {
                 // A recovery may have lost writes, whose versions must not be used again.
-                let recoveries = self.catalogue.recoveries(GROUP);
+                let recovery = self.catalogue.epoch(GROUP);
                 self.view.lock().is_continuous &=
-                    std::mem::replace(&mut known_recoveries, recoveries) == recoveries;
+                    std::mem::replace(&mut known_recovery, recovery) == recovery;
                 let is_new = self.state(|state| state.federation == 0).unwrap_or(false);
                 self.view.lock().is_continuous |= is_new;
                 tracing::info!(cell = self.config.name, "this node is the active gateway");

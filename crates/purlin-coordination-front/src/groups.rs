@@ -99,7 +99,7 @@ fn replica(node: &NodeName, report: &RaftGroupReport) -> Replica {
         votes: !matches!(report.role.as_str(), "learner" | "stopped"),
         leads: report.role == "leader",
         // A leader must outrank the members of this release, which know the number.
-        recoveries: if report.role == "leader" { u32::MAX } else { 0 },
+        epoch: if report.role == "leader" { u32::MAX } else { 0 },
         last: report.last_index.map(|index| (report.term, index)),
         voters: Vec::from_iter(Some(voters).filter(|it| !it.is_empty())),
         ..Replica::default()

@@ -102,7 +102,7 @@ pub(crate) const PREFIX: &str = "raft/catalogue/";
 const VERSION_KEY: &str = "raft/catalogue/version";
 /// Written by a recovery of `main`. Its value is the revision to which `main` then jumps.
 const RECOVERED_KEY: &str = "raft/catalogue/recovered";
-/// Written by a recovery of `main`. Its value is a record without members, which counts the recoveries.
+/// Written by a recovery of `main`. Its value is a record without members, which has the new epoch.
 const RECOVERIES_KEY: &str = "raft/catalogue/recoveries";
 /// The Unix time in milliseconds at which the last recovery of any group was announced.
 const ANNOUNCED_KEY: &str = "raft/catalogue/announced";
@@ -149,6 +149,8 @@ struct Inner {
     established_at: AtomicU64,
     /// Whether `purlin recover` is at work here. Unlike `purlin raft recover`, it lets `main` grow again.
     is_recovering: AtomicBool,
+    /// Held meanwhile. Two calls would otherwise both find a group without a majority, and recover it twice.
+    recovering: tokio::sync::Mutex<()>,
     /// Whether this node has stopped its groups because it belongs to a second founding.
     is_set_aside: AtomicBool,
     drain_intents: Arc<AtomicUsize>,
@@ -211,6 +213,7 @@ impl Catalogue {
             established_at: AtomicU64::new(0),
             has_refused_main: AtomicBool::new(false),
             is_recovering: AtomicBool::new(false),
+            recovering: tokio::sync::Mutex::default(),
             is_set_aside: AtomicBool::new(false),
             drain_intents: Arc::default(),
             openers: Mutex::default(),
@@ -311,10 +314,10 @@ impl Catalogue {
         self.copy().groups.get(group).into_iter().flat_map(|it| it.voters.keys()).cloned().collect()
     }
 
-    /// Returns the number of recoveries that this node's log of `group` has been through.
+    /// Returns the epoch of this node's log of `group`, which each recovery raises.
     #[must_use]
-    pub fn recoveries(&self, group: &str) -> u32 {
-        self.0.raft.stored_replicas(&[group.to_owned()]).get(group).map_or(0, |it| it.recoveries)
+    pub fn epoch(&self, group: &str) -> u32 {
+        self.0.raft.stored_replicas(&[group.to_owned()]).get(group).map_or(0, |it| it.epoch)
     }
 
     /// Whether this node keeps the record of `group` because it sends requests to it. Shards have their own table.

@@ -10,6 +10,7 @@ use purlin_coordination::catalogue::{
 };
 use purlin_coordination::{Coordination, machine::shard::Stage};
 use purlin_core::{NodeId, NodeName};
+use purlin_host::GroupMembers;
 use purlin_net::{
     policy::Action,
     rpc::{Method, Rejection, ServeError},
@@ -162,7 +163,12 @@ impl Inner {
     pub(crate) async fn survey(self: &Arc<Self>, table: &Table) -> Survey {
         let generations = table.layouts.values().flat_map(|layout| layout.generations());
         let holders = generations.flat_map(|it| &it.shards).flat_map(|shard| shard.nodes());
-        let (holders, view): (Names, _) = (holders.cloned().collect(), self.rpc.cluster().view());
+        let (mut holders, view): (Names, _) =
+            (holders.cloned().collect(), self.rpc.cluster().view());
+        // A recovery can continue a shard on a node that the table no longer lists.
+        let recorded = self.catalogue.groups_of(Some(GroupMembers::Balancer));
+        holders
+            .extend(recorded.into_iter().flat_map(|it| it.1).filter(|it| view.get(it).is_some()));
         let (holding, others) =
             self.due(&view, &holders).into_iter().partition(|it| holders.contains(it));
         let (mut replies, more, own, marks) = tokio::join!(

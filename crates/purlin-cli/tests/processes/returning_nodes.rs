@@ -48,6 +48,26 @@ fn an_empty_node_takes_the_name_of_a_voter_only_when_that_no_longer_replies() {
 }
 
 #[test]
+fn a_preview_names_the_logs_of_a_lost_reshard_that_a_recovery_discards() {
+    let mut cluster = Cluster::start(4);
+    wait_for(&cluster, 1, "shards create s --count 1", 0, "");
+    wait_for(&cluster, 1, "shards move s 0 --to n1", 0, "");
+    cluster.signal(1, Signal::SIGKILL);
+    wait_for(&cluster, 2, "shards reshard s --count 2", 0, "2 shards");
+    (2..=4).for_each(|node| cluster.signal(node, Signal::SIGKILL));
+    cluster.start_node(1);
+    wait_for(&cluster, 1, "recover --lost n2,n3,n4 --yes-lose", 0, "group main");
+    wait_for(&cluster, 1, "kv put k kept --store s", 0, "");
+    for node in 2..=4 {
+        cluster.start_node(node);
+    }
+    wait_for(&cluster, 1, "recover", 1, "no store has this shard");
+    for node in 1..=4 {
+        wait_for(&cluster, node, "kv get k --store s", 0, "kept");
+    }
+}
+
+#[test]
 fn lost_nodes_that_return_stop_a_scope_that_the_survivor_has_founded_again() {
     let mut cluster = Cluster::start(3);
     cluster.signal(3, Signal::SIGKILL);

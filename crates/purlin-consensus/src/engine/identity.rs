@@ -247,7 +247,7 @@ impl Engine {
         let metrics = self.0.raft.metrics();
         let is_first =
             metrics.borrow_watched().membership_config.log_id().is_some_and(|id| id.index == 0);
-        is_first && self.epoch().recoveries == 0
+        is_first && self.epoch().number == 0
     }
 
     /// Whether this log is a committed member, and the only one under this node's name.

@@ -7,10 +7,13 @@
 //!
 //! # Epochs
 //! The lost members might return and form their own majority. Every message therefore carries an
-//! epoch, which counts the group's recoveries. A log that sees a later epoch is *excluded*: it
+//! epoch, which each recovery raises. A log that sees a later epoch is *excluded*: it
 //! stops immediately and permanently, and keeps its data until an operator discards it. An old
 //! majority that is partitioned from all recovered members keeps running, which is why the loss
 //! must be permanent.
+//!
+//! Two recoveries may continue from different logs, and not know of each other. So an epoch is at least the Unix
+//! time of its recovery in seconds, and the later recovery excludes the logs of the earlier one.
 //!
 //! # Source
 //! Ongaro 2014 §4 (a configuration is in force once it is appended).
@@ -19,6 +22,7 @@ use std::{collections::BTreeMap, io, sync::atomic::Ordering};
 
 use bytes::Bytes;
 use openraft::{async_runtime::watch::WatchReceiver as _, raft::AppendEntriesRequest};
+use purlin_core::WallTime;
 use purlin_net::{Peer, rpc::CallOptions};
 use purlin_store::shared::GroupLog;
 use serde::{Deserialize, Serialize};
@@ -40,13 +44,19 @@ const EXCLUDED: u8 = 5;
 /// Identifies the recovery of the group that a log belongs to.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Epoch {
-    /// The number of manual recoveries of the group.
-    pub(crate) recoveries: u32,
-    /// Distinguishes recoveries made on different sides of a partition.
+    /// 0 before the first recovery. Release 0.1.2 raises it by 1.
+    pub(crate) number: u32,
+    /// Distinguishes recoveries with the same number.
     pub(crate) mark: u64,
 }
 
 impl Epoch {
+    /// Returns the number for a recovery at `now`. `recorded` is the highest that another log is known to have.
+    pub(crate) fn next_number(self, recorded: u32, now: WallTime) -> u32 {
+        let seconds = u32::try_from(now.as_millis() / 1_000).unwrap_or(0);
+        self.number.max(recorded).saturating_add(1).max(seconds)
+    }
+
     /// Returns the epoch of `log` without opening its group.
     pub(crate) fn of(log: &GroupLog) -> Self {
         log.meta(EPOCH).and_then(|kept| Self::decode(&kept)).unwrap_or_default()
@@ -59,14 +69,14 @@ impl Epoch {
 
     fn encode(self) -> Bytes {
         let mut bytes = self.mark.to_le_bytes().to_vec();
-        bytes.extend(self.recoveries.to_le_bytes());
+        bytes.extend(self.number.to_le_bytes());
         bytes.into()
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let (mark, recoveries) = bytes.split_first_chunk::<8>()?;
-        let recoveries = u32::from_le_bytes(recoveries.try_into().ok()?);
-        Some(Self { recoveries, mark: u64::from_le_bytes(*mark) })
+        let (mark, number) = bytes.split_first_chunk::<8>()?;
+        let number = u32::from_le_bytes(number.try_into().ok()?);
+        Some(Self { number, mark: u64::from_le_bytes(*mark) })
     }
 }
 
@@ -91,11 +101,11 @@ impl RecoveryState {
 
     /// What to do about a message from a log of `epoch`.
     fn action_for(self, epoch: Epoch, is_blank: bool) -> EpochAction {
-        match epoch.recoveries.cmp(&self.epoch.recoveries) {
+        match epoch.number.cmp(&self.epoch.number) {
             _ if self.is_excluded => EpochAction::Refuse,
             std::cmp::Ordering::Equal if epoch == self.epoch => EpochAction::Accept,
             std::cmp::Ordering::Equal if is_blank => EpochAction::Adopt,
-            // Two members were recovered independently, and neither takes precedence.
+            // Two members were recovered in the same second, and neither takes precedence.
             std::cmp::Ordering::Equal => EpochAction::Refuse,
             std::cmp::Ordering::Greater if is_blank => EpochAction::Adopt,
             std::cmp::Ordering::Greater => EpochAction::Exclude,
@@ -146,6 +156,11 @@ impl Engine {
 
     pub(crate) fn epoch(&self) -> Epoch {
         self.0.recovery_state.lock().epoch
+    }
+
+    /// Whether this log has entries from before the epoch with this number.
+    pub(crate) fn is_before(&self, number: u32) -> bool {
+        number > 0 && self.epoch().number < number && !self.is_blank()
     }
 
     /// Whether the group was recovered without this log.
@@ -219,19 +234,16 @@ impl Engine {
         }
     }
 
-    /// Makes this member the only member and keeps its log. `mark` is a random ID for the recovery.
-    /// `recorded` counts the recoveries that other logs have been through. The
-    /// `requests` are applied before any later command or read.
+    /// Makes this member the only member and keeps its log. The `requests` are
+    /// applied before any later command or read.
     pub(crate) async fn recover(
         &self,
-        mark: u64,
-        recorded: u32,
+        epoch: Epoch,
         requests: &[Bytes],
     ) -> Result<(), ProposeError> {
         self.wake();
         let inner = &self.0;
         let Some(log) = inner.log.lock().clone() else { return Err(ProposeError::Stopped) };
-        let epoch = Epoch { recoveries: self.epoch().recoveries.max(recorded) + 1, mark };
         epoch.store(&log).await.map_err(|_refused| match inner.disk_space.has_failed() {
             // After a failed flush, the contents of the disk are unknown.
             true => ProposeError::Lost,
@@ -262,7 +274,7 @@ impl Engine {
             first.into_iter().chain(requests).chain([Payload::Membership(members)]).zip(next..);
         let entries =
             payloads.map(|(payload, index)| Entry { log_id: log_id(term, index), payload });
-        let vote = Vote { leader_id: LeaderId { term, voted_for: mark }, committed: true };
+        let vote = Vote { leader_id: LeaderId { term, voted_for: epoch.mark }, committed: true };
         let append = AppendEntriesRequest {
             vote,
             prev_log_id: last,
@@ -286,7 +298,7 @@ mod tests {
 
     #[test]
     fn a_log_of_an_earlier_epoch_is_excluded_permanently() {
-        let epoch = |recoveries, mark| Epoch { recoveries, mark };
+        let epoch = |number, mark| Epoch { number, mark };
         let of = |epoch| RecoveryState { epoch, is_excluded: false };
         let (old, new) = (epoch(0, 0), epoch(1, 7));
         assert_eq!(of(old).action_for(old, false), EpochAction::Accept);
@@ -297,6 +309,8 @@ mod tests {
         assert_eq!(of(new).action_for(epoch(1, 8), true), EpochAction::Adopt);
         let given_up = RecoveryState { epoch: old, is_excluded: true };
         assert_eq!(given_up.action_for(old, false), EpochAction::Refuse);
+        let next = |recorded, ms| new.next_number(recorded, WallTime::from_millis(ms));
+        assert_eq!([next(0, 9_000), next(12, 9_000), next(0, 0)], [9, 13, 2]);
         assert_eq!(Epoch::decode(&new.encode()), Some(new));
     }
 }

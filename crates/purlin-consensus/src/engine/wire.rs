@@ -237,8 +237,8 @@ pub(crate) const RECOVERY_PREFIX: u64 = 0;
 pub(crate) struct KnownRecoveries {
     /// When the last recovery of any group was announced.
     pub(crate) last_at: u64,
-    /// The number of recoveries of the target group in the sender's catalogue.
-    pub(crate) count: u32,
+    /// The number of the target group's epoch in the sender's catalogue.
+    pub(crate) epoch: u32,
 }
 
 /// Returns what a request says about recoveries, and the bytes from its header on.

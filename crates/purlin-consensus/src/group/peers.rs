@@ -182,9 +182,9 @@ impl GroupState {
         let options = CallOptions { within, key: PartitionKey(self.id), ..CallOptions::default() };
         let call = crate::engine::call_any_size(&self.rpc, &peer, method, options, |into| {
             if recovery > 0 && peer.supports(Capabilities::RECOVERIES) {
-                let count = self.recorded_recoveries();
+                let epoch = self.recorded_epoch();
                 into.encode(&wire::RECOVERY_PREFIX);
-                into.encode(&wire::KnownRecoveries { last_at: recovery, count });
+                into.encode(&wire::KnownRecoveries { last_at: recovery, epoch });
             }
             into.encode(&wire::Header { group: self.id });
             into.put(body);

@@ -11,7 +11,7 @@
 //! | any other command | fails, because it may depend on lost writes |
 //!
 //! The reverse also happens: lost voters return with their old majority, and reach no recovered log. So a request
-//! also says how often the catalogue records that its group was recovered, and an older log refuses it.
+//! also names the epoch that the catalogue records for its group, and an older log refuses it.
 //!
 //! A lost node may also have ended a group that has been recovered since, or be about to. Neither its
 //! notification nor its request ends the recovered logs.
@@ -28,7 +28,7 @@ use purlin_net::rpc::{CallError, Rejection};
 use super::{GroupState, Role};
 use crate::{
     Raft,
-    engine::{Engine, recovery::Epoch, wire::KnownRecoveries},
+    engine::{Engine, recovery::Epoch},
     hosted::Request,
 };
 
@@ -99,45 +99,30 @@ impl GroupState {
         }
     }
 
-    /// Returns how often this group was recovered, according to this node's catalogue.
-    pub(super) fn recorded_recoveries(&self) -> u32 {
-        self.registrar.get().map_or(0, |it| it.recoveries(&self.name))
+    /// Returns the number of this group's epoch in this node's catalogue.
+    pub(super) fn recorded_epoch(&self) -> u32 {
+        self.registrar.get().map_or(0, |it| it.recorded_epoch(&self.name))
     }
 
-    /// Whether the log of `engine` has missed a recovery, according to another node's request.
-    pub(crate) fn is_older_than(&self, engine: &Engine, known: KnownRecoveries) -> bool {
-        // The latest recovery can have a lower count, if it has continued from an old log.
-        let own = engine.epoch().recoveries;
-        own < known.count
-            && (own == 0 || known.last_at > self.recoveries.last())
-            && !engine.is_blank()
-    }
-
-    /// As [`GroupState::is_older_than`], according to this node's catalogue. Such a log is not excluded,
-    /// because it may be the last copy.
+    /// Whether the log of `engine` has missed a recovery, according to this node's catalogue. Such a log is not
+    /// excluded, because it may be the last copy.
     pub(crate) fn is_replaced(&self, engine: &Engine) -> bool {
-        let recorded = || KnownRecoveries { last_at: 0, count: self.recorded_recoveries() };
-        self.recoveries.last() > 0 && self.is_older_than(engine, recorded())
+        self.recoveries.last() > 0 && engine.is_before(self.recorded_epoch())
     }
 
     /// Whether the group has continued without the logs of `epoch`.
     pub(crate) fn has_outlived(&self, epoch: Epoch) -> bool {
-        match self.engine().map(|it| it.epoch()).filter(|own| own.recoveries > 0) {
-            Some(own) => epoch != own && epoch.recoveries <= own.recoveries,
-            None => epoch.recoveries < self.recorded_recoveries(),
+        match self.engine().map(|it| it.epoch()).filter(|own| own.number > 0) {
+            Some(own) => epoch != own && epoch.number <= own.number,
+            None => epoch.number < self.recorded_epoch(),
         }
     }
 
-    /// Whether `command` ends a shard, and its sender's catalogue lacks the shard's last recovery. The
-    /// sender may then follow the lost logs of `main`, whose table no longer has the shard.
-    pub(crate) fn is_outdated_end(
-        &self,
-        engine: &Engine,
-        known: KnownRecoveries,
-        command: &[u8],
-    ) -> bool {
+    /// Whether `command` ends a shard, and its sender knows only the earlier epoch `known`. The sender may
+    /// then follow the lost logs of `main`, whose table no longer has the shard.
+    pub(crate) fn is_outdated_end(&self, engine: &Engine, known: u32, command: &[u8]) -> bool {
         self.recoveries.last() > 0
-            && known.count < engine.epoch().recoveries
+            && known < engine.epoch().number
             && self.name.starts_with(Raft::PLACED_PREFIX)
             && Request::End.encode() == command
     }

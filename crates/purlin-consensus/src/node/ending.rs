@@ -205,9 +205,9 @@ impl Raft {
     #[doc(hidden)]
     #[must_use]
     pub fn is_ended(&self, name: &str) -> bool {
-        let ended_after = self.0.ended.lock().get(&group_id(name)).map(|it| it.epoch.recoveries);
-        let recorded = || self.0.registrar.get().map_or(0, |it| it.recoveries(name));
-        ended_after.is_some_and(|recoveries| recoveries >= recorded())
+        let ended_in = self.0.ended.lock().get(&group_id(name)).map(|it| it.epoch.number);
+        let recorded = || self.0.registrar.get().map_or(0, |it| it.recorded_epoch(name));
+        ended_in.is_some_and(|epoch| epoch >= recorded())
     }
 
     /// Deletes the tombstone of a group whose end a recovery has lost. The caller holds `opening`.

@@ -100,14 +100,14 @@ impl RawHandler for Inbox {
         };
         let is_command = matches!(self.kind, RequestKind::Propose);
         let uses_state = is_command || matches!(self.kind, RequestKind::Query | RequestKind::Index);
-        if uses_state && known.count > 0 && group_state.is_older_than(&engine, known) {
+        if uses_state && engine.is_before(known.epoch) {
             return reject(&mut request, "the group was recovered without this log".to_owned());
         }
         if uses_state && request.peer.supports(Capabilities::RECOVERIES) {
             if let Err(rejection) = group_state.check_recovery(known.last_at, is_command) {
                 return refuse_outdated(&engine, request, is_command, &rejection);
             }
-            if is_command && group_state.is_outdated_end(&engine, known, body) {
+            if is_command && group_state.is_outdated_end(&engine, known.epoch, body) {
                 return reject(
                     &mut request,
                     "the sender has missed a recovery of the shard".to_owned(),

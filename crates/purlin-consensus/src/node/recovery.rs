@@ -14,7 +14,7 @@ use super::{
     management::{ManageReply, into_result},
     reopen::ReopenMode,
 };
-use crate::engine::{Engine, Identity, Role};
+use crate::engine::{Engine, Identity, Role, recovery::Epoch};
 
 /// Timeout for checking whether the group still has a quorum, and for querying members' logs.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -114,7 +114,7 @@ fn refusal_reason(
     can_elect: impl Fn(&BTreeSet<u64>) -> bool,
 ) -> Option<String> {
     // Ignore logs of an earlier epoch. An interrupted recovery on this node has excluded them.
-    let counts = |reported: &Identity| reported.epoch.recoveries >= local.epoch.recoveries;
+    let counts = |reported: &Identity| reported.epoch.number >= local.epoch.number;
     let reported =
         reported.iter().filter_map(|(name, reported)| Some((name, reported.filter(counts)?)));
     let reported: BTreeMap<&NodeName, Identity> = reported.collect();
@@ -169,7 +169,10 @@ impl Raft {
         }
         let refused = |why: String| Err(ManageError::Refused(why));
         let group_state = self.group_state(name)?;
-        if damaged.is_empty() && group_state.has_quorum(Instant::now() + PROBE_TIMEOUT).await {
+        if damaged.is_empty()
+            && !group_state.is_replaced(&engine)
+            && group_state.has_quorum(Instant::now() + PROBE_TIMEOUT).await
+        {
             return refused(format!("group {name} has a leader and a majority: nothing is lost"));
         }
         let mut recovery = self.plan_recovery(name, &engine, damaged).await?;
@@ -183,12 +186,13 @@ impl Raft {
         }
         group_state.forget_session();
         group_state.end_exemption();
-        let mark = self.0.rng.lock().next_u64();
+        let recorded = self.0.registrar.get().map_or(0, |it| it.recorded_epoch(name));
+        let number = engine.epoch().next_number(recorded, self.0.clock.wall());
+        let epoch = Epoch { number, mark: self.0.rng.lock().next_u64() };
         let machine = engine.applied().status().0;
-        let requests = self.0.registrar.get().map(|it| it.after_recovery(name, machine));
+        let requests = self.0.registrar.get().map(|it| it.after_recovery(name, machine, number));
         let requests = requests.unwrap_or_default();
-        let recorded = self.0.registrar.get().map_or(0, |it| it.recoveries(name));
-        if let Err(error) = engine.recover(mark, recorded, &requests).await {
+        if let Err(error) = engine.recover(epoch, &requests).await {
             into_result(name, ManageReply::from(error))?;
         }
         let leads = async {
@@ -228,14 +232,19 @@ impl Raft {
         }
     }
 
-    /// If this node's log of group `name` has been through a recovery, stops the earlier logs on `nodes`.
+    /// Compares this node's log of each group with those on the given nodes. A log of an earlier epoch stops.
     #[purlin_macros::compiled_once]
     #[doc(hidden)]
-    pub async fn compare_epochs(&self, name: &str, nodes: &BTreeSet<NodeName>) {
-        let Ok(engine) = self.engine(name) else { return };
-        if engine.epoch().recoveries > 0 && !engine.is_excluded() && !engine.is_blank() {
-            join_all(nodes.iter().map(|node| engine.identify(node, COMPARE_TIMEOUT))).await;
+    pub async fn compare_epochs(&self, groups: &BTreeMap<String, BTreeSet<NodeName>>) {
+        let engines =
+            groups.iter().filter_map(|(name, nodes)| Some((self.engine(name).ok()?, nodes)));
+        let mut groups = Vec::from_iter(engines);
+        groups.retain(|(engine, _)| !engine.is_excluded() && !engine.is_blank());
+        let mut calls = Vec::new();
+        for (engine, nodes) in &groups {
+            calls.extend(nodes.iter().map(|node| engine.identify(node, COMPARE_TIMEOUT)));
         }
+        join_all(calls).await;
     }
 
     async fn plan_recovery(
@@ -332,10 +341,10 @@ impl Raft {
 mod tests {
     use super::*;
 
-    /// Describes the log `id` with this recovery count and last index.
-    fn log(id: u64, recoveries: u32, last: Option<u64>) -> Identity {
+    /// Describes the log `id` with this epoch and last index.
+    fn log(id: u64, epoch: u32, last: Option<u64>) -> Identity {
         let mut log = Identity { id, last: last.map(|index| (1, index)), ..Identity::default() };
-        log.epoch.recoveries = recoveries;
+        log.epoch.number = epoch;
         log
     }
 

@@ -90,12 +90,12 @@ pub trait Registrar: Send + Sync + 'static {
     }
 
     /// Returns the encoded requests that a recovered group applies first. Each may apply twice.
-    fn after_recovery(&self, _group: &str, _machine: &str) -> Vec<Bytes> {
+    fn after_recovery(&self, _group: &str, _machine: &str, _epoch: u32) -> Vec<Bytes> {
         Vec::new()
     }
 
-    /// Returns how often `group` is known to have been recovered. This node's log may have missed that.
-    fn recoveries(&self, _group: &str) -> u32 {
+    /// Returns the number of the last known epoch of `group`. This node's log may have an earlier one.
+    fn recorded_epoch(&self, _group: &str) -> u32 {
         0
     }
 }
@@ -113,9 +113,9 @@ pub struct Replica {
     pub leads: bool,
     /// Whether the group was recovered without this log.
     pub is_excluded: bool,
-    /// The number of recoveries that the log has been through.
-    pub recoveries: u32,
-    /// Differs between two recoveries that did not know of each other.
+    /// The number of the log's epoch. Each recovery raises it from 0.
+    pub epoch: u32,
+    /// Differs between two recoveries with the same epoch.
     pub recovery_mark: u64,
     /// The term and the index of the last entry. `None` if the log is blank.
     pub last: Option<(u64, u64)>,
@@ -178,7 +178,7 @@ fn replica_of(engine: &Engine) -> Replica {
         votes: is_voter && is_working && !engine.is_removed(),
         leads: status.role == Role::Leader,
         is_excluded: engine.is_excluded(),
-        recoveries: epoch.recoveries,
+        epoch: epoch.number,
         recovery_mark: epoch.mark,
         last: engine.last(),
         members_index: members.index,

@@ -80,7 +80,7 @@ async fn steps_of(context: &Context, catalogue: &Catalogue, survey: &Survey) -> 
     let (mut steps, shards) =
         (survey.recovery(), context.host().service::<ShardsCapability>().shards());
     // A shard is judged only once `main` works, which must say whether a store has it.
-    let main_works = steps.iter().all(|step| step.group != MAIN);
+    let main_works = steps.iter().all(|step| step.group != MAIN || step.remedy.only_discards());
     for step in steps
         .iter_mut()
         .filter(|it| matches!(it.remedy, Remedy::Empty(_) | Remedy::Abandon | Remedy::Unused))

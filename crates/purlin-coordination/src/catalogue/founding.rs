@@ -137,7 +137,7 @@ impl Registrar for Hooks {
         })
     }
 
-    fn recoveries(&self, group: &str) -> u32 {
+    fn recorded_epoch(&self, group: &str) -> u32 {
         let Some(catalogue) = self.0.upgrade().map(Catalogue) else { return 0 };
         let copy = catalogue.copy();
         let of_main = copy.value(RECOVERIES_KEY).filter(|_| group == MAIN).and_then(Record::decode);
@@ -148,7 +148,7 @@ impl Registrar for Hooks {
 
     /// Tokens and revisions grow more slowly than the time in microseconds, so that time is above all
     /// that the lost logs have issued. It stays below 2^53 until the year 2255.
-    fn after_recovery(&self, group: &str, machine: &str) -> Vec<Bytes> {
+    fn after_recovery(&self, group: &str, machine: &str, epoch: u32) -> Vec<Bytes> {
         let Some(inner) = self.0.upgrade() else { return Vec::new() };
         let floor = inner.rpc.clock().wall().as_millis().saturating_mul(1_000);
         if machine != Coordination::NAME {
@@ -161,10 +161,9 @@ impl Registrar for Hooks {
         let catalogue = Catalogue(Arc::clone(&inner));
         // Without a history, a cluster that restores this key from a backup of 0.1.2 would trust it.
         if let Some(&history) = catalogue.history().first().filter(|_| group == MAIN) {
-            let position = (catalogue.recoveries(MAIN).max(self.recoveries(MAIN)) + 1, 0);
             then.push(put(
                 RECOVERIES_KEY,
-                &Record { history, position, ..Record::default() }.encode(),
+                &Record { history, position: (epoch, 0), ..Record::default() }.encode(),
             ));
         }
         // A crash right after the recovery must not leave the group with one voter.

@@ -84,7 +84,7 @@ impl Catalogue {
         }
     }
 
-    /// Requests name the recorded recoveries of their group, so the copy must stay current once there are any.
+    /// Requests name the recorded epoch of their group, so the copy must stay current after a recovery.
     fn follows_recovery(&self, round: u32) -> bool {
         let (at, now) = (self.last_recovery(), self.0.rpc.clock().wall().as_millis());
         at > 0 && (round == 0 || at.abs_diff(now) < FOLLOWS_RECOVERY_MS)
@@ -163,7 +163,7 @@ impl Catalogue {
             let now = &new.groups[group];
             // A record that was only written back is older than a log that has been recovered since.
             let is_outdated =
-                old.groups.get(group) == Some(now) || (1..own.recoveries).contains(&now.position.0);
+                old.groups.get(group) == Some(now) || (1..own.epoch).contains(&now.position.0);
             let is_replaced = !is_outdated
                 && !now.lists(me)
                 && now.voters.values().all(|log| known.voters.values().all(|it| it != log));
@@ -223,7 +223,8 @@ impl Catalogue {
             .collect()
     }
 
-    /// Lists the records that this node must write or delete. `replicas` must not be older than `copy`.
+    /// Lists the records that this node must write or delete, and stops the logs that a record has replaced.
+    /// `replicas` must not be older than `copy`.
     async fn outdated_records(
         &self,
         copy: &LocalCopy,
@@ -235,7 +236,7 @@ impl Catalogue {
             let key = record::key(group);
             Write { if_modified: Some(copy.modified(&key)), key, value }
         };
-        let mut writes = Vec::new();
+        let (mut writes, mut replaced) = (Vec::new(), BTreeMap::new());
         for (group, replica) in replicas.iter().filter(|(group, it)| *group != MAIN && it.votes) {
             let (Some(now), known) = (Record::of(replica, &history), copy.groups.get(group)) else {
                 continue;
@@ -249,8 +250,9 @@ impl Catalogue {
             if is_same || stored.is_some_and(|it| Record::decode(it).is_none()) {
                 continue;
             }
-            if known.is_some_and(|it| it.position.0 > now.position.0) {
-                // A recovery has excluded this log, which learns that at its next contact.
+            if let Some(later) = known.filter(|it| it.position.0 > now.position.0) {
+                // A recovery has excluded this log, which may know none of the new voters.
+                replaced.insert(group.clone(), later.voters.keys().cloned().collect());
                 continue;
             }
             let rounds = before.remove(group).unwrap_or(0) + 1;
@@ -266,6 +268,7 @@ impl Catalogue {
                 writes.push(write(group, Some(now.encode())));
             }
         }
+        self.0.raft.compare_epochs(&replaced).await;
         let ended = copy
             .groups
             .iter()

@@ -1,6 +1,6 @@
 //! The record of one group. Format 1.
 //!
-//! It is one line: the format, the cluster's history, the group's recoveries, the index of its members'
+//! It is one line: the format, the cluster's history, the group's epoch, the index of its members'
 //! entry, then each voter as `NAME=LOG` and each learner as `NAME`. Histories and logs are hexadecimal.
 
 use std::{
@@ -18,7 +18,7 @@ const FORMAT: &str = "1";
 pub(super) struct Record {
     /// A number of the cluster's history, or 0 if the cluster had none yet.
     pub(super) history: u64,
-    /// The group's recoveries, and the index of the entry that set these members.
+    /// The group's epoch, and the index of the entry that set these members.
     pub(super) position: (u32, u64),
     pub(super) voters: BTreeMap<NodeName, u64>,
     pub(super) learners: BTreeSet<NodeName>,
@@ -34,7 +34,7 @@ impl Record {
         let [voters] = &replica.voters[..] else { return None };
         Some(Self {
             history: history.first().copied().unwrap_or(0),
-            position: (replica.recoveries, replica.members_index?),
+            position: (replica.epoch, replica.members_index?),
             voters: voters.iter().map(|(name, log, _)| (name.clone(), *log)).collect(),
             learners: replica.learners.clone(),
         })

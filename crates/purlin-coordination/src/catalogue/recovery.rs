@@ -98,7 +98,7 @@ fn without_damaged<'a>(
     let has_vote = |it: &Replica| latest.voters.iter().flatten().any(|(_, log, _)| *log == it.log);
     let is_voter = |(node, it): &(&NodeName, &Replica)| {
         let is_rolled_back = has_vote(latest) && !has_vote(it) && it.last < latest.last;
-        it.recoveries == latest.recoveries
+        it.epoch == latest.epoch
             && !is_rolled_back
             && latest.voters.iter().flatten().any(|(voter, ..)| voter == *node)
     };
@@ -164,8 +164,8 @@ impl Survey {
             && self.stalled_founders(group, replicas).is_some()
             && record.and_then(Record::first_voter).is_some_and(|it| !self.has_reply(it));
         // The logs from before a recorded recovery refuse to vote.
-        let is_replaced = record.is_some_and(|it| it.position.0 > 0)
-            && newest.is_some_and(|(_, it)| it.recoveries == 0 && !it.leads);
+        let is_replaced =
+            newest.zip(record).is_some_and(|((_, it), record)| it.epoch < record.position.0);
         let can_elect = !lacks_founder
             && !is_replaced
             && sets.iter().all(|set| set.iter().filter(exists).count() * 2 > set.len());

@@ -26,7 +26,8 @@ impl Catalogue {
             if due.is_empty() {
                 views.changed().await;
             } else {
-                tokio::join!(self.0.raft.compare_epochs(MAIN, &due), sleep(ATTEMPT_PAUSE));
+                let due = [(MAIN.to_owned(), due)].into();
+                tokio::join!(self.0.raft.compare_epochs(&due), sleep(ATTEMPT_PAUSE));
             }
         }
     }

@@ -51,7 +51,7 @@ struct Founding {
 
 impl Founding {
     fn has_first_members(&self) -> bool {
-        self.replica.recoveries == 0 && self.replica.members_index == Some(0)
+        self.replica.epoch == 0 && self.replica.members_index == Some(0)
     }
 
     fn has_changed(&self) -> bool {
@@ -68,7 +68,7 @@ impl Founding {
     /// Whether this founding stops for one that presents `claim`.
     fn stops_for(&self, claim: u64, now: u64) -> bool {
         let age = Duration::from_millis(now.abs_diff(self.established_at));
-        let is_young = age < STOPS_WITHIN && self.replica.recoveries == 0;
+        let is_young = age < STOPS_WITHIN && self.replica.epoch == 0;
         let is_later =
             self.has_first_members() || (is_young && (1..self.established_at).contains(&claim));
         is_later && !self.is_restored

@@ -70,7 +70,7 @@ impl Survey {
     /// of them has been through a recovery.
     pub(super) fn is_excluded(&self, node: &NodeName, member: &NodeName, group: &str) -> bool {
         let replica = |node| self.replicas.get(node)?.get(group);
-        let epoch = |it: &Replica| (it.recoveries, it.recovery_mark);
+        let epoch = |it: &Replica| (it.epoch, it.recovery_mark);
         replica(node).is_some_and(|it| {
             let is_of_other_epoch = replica(member).is_some_and(|own| epoch(own) != epoch(it));
             it.is_excluded || (it.last.is_some() && is_of_other_epoch)
@@ -257,6 +257,7 @@ impl Catalogue {
         for (group, _) in groups.iter().filter(|(_, it)| matches!(it, RecoveryPart::Discard(_))) {
             self.0.votes.send_modify(|votes| votes.on_recovered(group));
         }
+        let _turn = self.0.recovering.lock().await;
         self.0.is_recovering.store(true, Ordering::Relaxed);
         let results = groups.iter().zip(self.0.raft.recover_all(groups).await);
         self.0.is_recovering.store(false, Ordering::Relaxed);

@@ -211,9 +211,8 @@ fn a_group_that_can_elect_a_leader_is_not_recovered() {
 }
 
 #[test]
-fn a_recovery_ranks_by_recoveries_then_term_then_index() {
-    let outsider =
-        |recoveries, last| Replica { log: 4, recoveries, last: Some(last), ..voter(4, 0) };
+fn a_recovery_ranks_by_epoch_then_term_then_index() {
+    let outsider = |epoch, last| Replica { log: 4, epoch, last: Some(last), ..voter(4, 0) };
     let kept = |other| survey(vec![(1, voter(1, 9)), (4, other)]).recovery().remove(0);
     assert_eq!(kept(outsider(0, (1, 8))).remedy, Remedy::Copy(node(1), 9));
     assert_eq!(kept(outsider(0, (2, 5))).remedy, Remedy::Copy(node(4), 5));

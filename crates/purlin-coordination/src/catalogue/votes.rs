@@ -253,7 +253,7 @@ impl Catalogue {
                 };
                 let record = &copy.groups[&group];
                 let mut copies = survey.replicas.values().filter_map(|it| it.get(&group));
-                let is_recovered = copies.any(|it| it.votes && it.recoveries > record.position.0);
+                let is_recovered = copies.any(|it| it.votes && it.epoch > record.position.0);
                 let list = if is_recovered || record.has_majority(may_exist) {
                     &mut votes.missing
                 } else {

@@ -11,7 +11,10 @@ use parking_lot::Mutex;
 use purlin::Node;
 use purlin_sim::{World, ms, secs};
 
-use crate::catalogue::{NAMES, catalogue, cluster, recover, with_spares};
+use crate::{
+    catalogue::{NAMES, catalogue, recover, with_spares},
+    returning_nodes::with_shard_on_spares,
+};
 
 async fn create(node: Node) {
     node.shards().create("s", 1).await.unwrap();
@@ -25,15 +28,16 @@ async fn remove(node: Node) {
     node.shards().remove("s").await.unwrap();
 }
 
-fn start(world: &mut World, name: &str) {
-    world.start_with(name, |node| node.raft_voters(NAMES)).unwrap();
-}
-
 /// Returns a cluster with the store `s`. `c` is stopped, and `d` has joined since.
 fn without_c() -> World {
     let mut world = with_spares(&[]);
     world.on("a", create).unwrap();
-    start(world.run_for(secs(3)).unwrap().crash("c"), "d");
+    world
+        .run_for(secs(3))
+        .unwrap()
+        .crash("c")
+        .start_with("d", |node| node.raft_voters(NAMES))
+        .unwrap();
     world.run_for(secs(8)).unwrap();
     world
 }
@@ -158,10 +162,8 @@ fn a_shard_that_a_survivor_knows_as_replaced_takes_no_write_in_a_recovery() {
 
 #[test]
 fn the_old_majority_of_main_does_not_finish_a_lost_removal() {
-    let mut world = cluster(|node| node.set("shards.host", "false"));
-    ["d", "e", "f"].into_iter().for_each(|name| start(&mut world, name));
-    world.run_for(secs(5)).unwrap().on("a", create).unwrap();
-    world.run_for(secs(5)).unwrap().crash("c").crash("d").crash("e").crash("f");
+    let mut world = with_shard_on_spares();
+    world.crash("c").crash("d").crash("e").crash("f");
     world.run_for(secs(5)).unwrap().on("a", remove).unwrap();
     lose(world.crash("a").crash("b").restart("d").unwrap(), &[]);
     // After a recovery of single groups, `d` gets no log of `main` that would stop the old one.

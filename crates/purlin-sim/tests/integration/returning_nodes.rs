@@ -30,6 +30,22 @@ fn recovered_on_c() -> World {
     world
 }
 
+/// Returns a cluster whose only shard is on `d`, `e` and `f`.
+pub(crate) fn with_shard_on_spares() -> World {
+    let mut world = cluster(|node| node.set("shards.host", "false"));
+    for name in ["d", "e", "f"] {
+        world.start_with(name, |node| node.raft_voters(NAMES)).unwrap();
+    }
+    let create = async |node: Node| drop(node.shards().create("s", 1).await.unwrap());
+    world.run_for(secs(5)).unwrap().on("a", create).unwrap();
+    world.run_for(secs(5)).unwrap();
+    world
+}
+
+async fn put_in_shard(node: Node) -> bool {
+    node.shards().open("s").await.unwrap().put("k", "").await.is_ok()
+}
+
 #[test]
 fn all_groups_grow_although_lost_nodes_have_returned() {
     let mut world = recovered_on_c();
@@ -82,20 +98,14 @@ fn a_node_without_a_log_does_not_use_the_old_majority_after_a_recovery() {
 
 #[test]
 fn the_old_majority_of_a_recovered_shard_serves_only_after_another_recovery() {
-    let mut world = cluster(|node| node.set("shards.host", "false"));
-    for name in ["d", "e", "f"] {
-        world.start_with(name, |node| node.raft_voters(NAMES)).unwrap();
-    }
-    let create = async |node: Node| drop(node.shards().create("s", 1).await.unwrap());
-    world.run_for(secs(5)).unwrap().on("a", create).unwrap();
-    world.run_for(secs(5)).unwrap().crash("e").crash("f");
+    let mut world = with_shard_on_spares();
+    world.crash("e").crash("f");
     world.run_for(secs(10)).unwrap().on("a", recover).unwrap();
     world.run_for(secs(5)).unwrap().crash("d").restart("e").unwrap().restart("f").unwrap();
-    let put = async |node: Node| node.shards().open("s").await.unwrap().put("k", "").await.is_ok();
     world.run_for(secs(10)).unwrap();
-    assert_eq!(["a", "e"].map(|name| world.on(name, put).unwrap()), [false; 2]);
+    assert_eq!(["a", "e"].map(|name| world.on(name, put_in_shard).unwrap()), [false; 2]);
     world.on("a", recover).unwrap();
-    assert!(world.run_for(secs(10)).unwrap().on("a", put).unwrap());
+    assert!(world.run_for(secs(10)).unwrap().on("a", put_in_shard).unwrap());
 }
 
 #[test]
@@ -106,6 +116,60 @@ fn the_old_majority_stops_when_it_meets_a_voter_that_it_does_not_know() {
     let is_stopped = |node: &Node| node.raft().unwrap().replicas()["main"].is_excluded;
     world.run_for(secs(3)).unwrap();
     assert_eq!(["a", "b"].map(|name| world.at(name, is_stopped)), [Some(true); 2]);
+}
+
+#[test]
+fn the_later_of_two_independent_recoveries_stops_the_logs_of_the_earlier() {
+    let mut world = recovered_on_c();
+    world.crash("c").restart("a").unwrap().run_for(secs(10)).unwrap().on("a", recover).unwrap();
+    world.run_for(secs(2)).unwrap().restart("c").unwrap().run_for(secs(5)).unwrap();
+    let stopped =
+        |node: &Node| node.raft().unwrap().replicas().values().filter(|it| it.is_excluded).count();
+    // The groups are `main`, the tables and the shards.
+    assert_eq!(["a", "c"].map(|name| world.at(name, stopped)), [Some(0), Some(8)]);
+}
+
+#[test]
+fn the_majority_of_a_shard_from_one_recovery_does_not_serve_after_the_next() {
+    let mut world = with_shard_on_spares();
+    world.crash("e").crash("f");
+    world.run_for(secs(10)).unwrap().on("a", recover).unwrap();
+    world.start_with("g", |node| node.raft_voters(NAMES)).unwrap();
+    world.run_for(secs(20)).unwrap().crash("d").crash("g").restart("e").unwrap();
+    world.run_for(secs(10)).unwrap().on("a", recover).unwrap();
+    world.run_for(secs(5)).unwrap().crash("e").restart("d").unwrap().restart("g").unwrap();
+    world.run_for(secs(10)).unwrap();
+    assert_eq!(["a", "d", "g"].map(|name| world.on(name, put_in_shard).unwrap()), [false; 3]);
+    world.on("a", recover).unwrap();
+    assert!(world.run_for(secs(10)).unwrap().on("a", put_in_shard).unwrap());
+}
+
+#[test]
+fn a_shard_that_is_recovered_on_a_former_voter_grows_again() {
+    let mut world = with_shard_on_spares();
+    world.crash("d").start_with("g", |node| node.raft_voters(NAMES)).unwrap();
+    world.run_for(secs(90)).unwrap().crash("e").crash("f").crash("g").restart("d").unwrap();
+    world.run_for(secs(10)).unwrap().on("a", recover).unwrap();
+    world.start_with("h", |node| node.raft_voters(NAMES)).unwrap().run_for(secs(30)).unwrap();
+    let voters = |node: &Node| node.raft().unwrap().statuses().remove(0).voters;
+    assert_eq!(world.at("d", voters), Some(names("d h")));
+}
+
+#[test]
+fn two_recoveries_at_once_recover_a_group_once() {
+    let mut world = with_spares(&[]);
+    world.crash("a").crash("b").run_for(secs(10)).unwrap();
+    let twice = async |node: Node| {
+        let catalogue = catalogue(&node);
+        let steps = catalogue.complete_survey().await.recovery();
+        let (one, other) = tokio::join!(catalogue.recover(&steps), catalogue.recover(&steps));
+        Vec::from_iter(one.into_values().chain(other.into_values()))
+    };
+    let failures = world.on("c", twice).unwrap();
+    assert!(
+        matches!(&failures[..], [(why, false)] if why.contains("has a leader")),
+        "{failures:?}"
+    );
 }
 
 #[test]

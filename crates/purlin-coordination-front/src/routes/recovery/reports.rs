@@ -18,7 +18,7 @@ pub(super) struct Reports {
     absent: BTreeSet<NodeName>,
     /// Those that a later survey has found with an old log, each with its group.
     returned: BTreeMap<NodeName, String>,
-    /// Each with the number of its group's recoveries before the first step.
+    /// Each with its group's epoch before the first step.
     groups: BTreeMap<String, (RecoveredGroupReport, u32)>,
 }
 
@@ -56,7 +56,7 @@ impl Reports {
                 && problem.is_none()
                 && !matches!(step.remedy, Remedy::Unopened(_) | Remedy::Impossible);
             let now = build!(RecoveredGroupReport { done, problem, ..report(step, survey) });
-            let first = (now.clone(), recoveries(survey, &step.group));
+            let first = (now.clone(), epoch(survey, &step.group));
             let (known, _) = self.groups.entry(step.group.clone()).or_insert(first);
             // A later step must not hide what the recovery has lost.
             match known.done && (done || step.remedy.only_discards()) {
@@ -86,7 +86,7 @@ impl Reports {
                 return true;
             }
             (report.done, report.problem) = (true, None);
-            report.action == "abandon" || recoveries(survey, group) > *before
+            report.action == "abandon" || epoch(survey, group) > *before
         });
     }
 
@@ -113,16 +113,18 @@ impl Reports {
     }
 }
 
-fn recoveries(survey: &Survey, group: &str) -> u32 {
+fn epoch(survey: &Survey, group: &str) -> u32 {
     let replicas = survey.replicas.values().filter_map(|it| it.get(group));
-    replicas.map(|it| it.recoveries).max().unwrap_or(0)
+    replicas.map(|it| it.epoch).max().unwrap_or(0)
 }
 
 /// Whether `node` has entries of `group` from before its last recovery.
 fn has_old_log(survey: &Survey, node: &NodeName, group: &str) -> bool {
-    survey.replicas.get(node).and_then(|it| it.get(group)).is_some_and(|it| {
-        it.last.is_some() && (it.is_excluded || it.recoveries < recoveries(survey, group))
-    })
+    survey
+        .replicas
+        .get(node)
+        .and_then(|it| it.get(group))
+        .is_some_and(|it| it.last.is_some() && (it.is_excluded || it.epoch < epoch(survey, group)))
 }
 
 pub(super) fn report(step: &Step, survey: &Survey) -> RecoveredGroupReport {
@@ -254,7 +256,7 @@ mod tests {
     }
 
     fn recovered() -> Replica {
-        Replica { recoveries: 1, leads: true, voters: vec![vec![(node(1), 1, true)]], ..voter(1) }
+        Replica { epoch: 1, leads: true, voters: vec![vec![(node(1), 1, true)]], ..voter(1) }
     }
 
     fn survey(replicas: Vec<Replica>) -> Survey {
@@ -285,7 +287,7 @@ mod tests {
 
     #[test]
     fn a_new_disk_under_a_lost_name_is_not_reported() {
-        let later = vec![recovered(), Replica { recoveries: 1, ..voter(2) }];
+        let later = vec![recovered(), Replica { epoch: 1, ..voter(2) }];
         assert_eq!(actions(false, later), ["recover true"]);
     }
 
