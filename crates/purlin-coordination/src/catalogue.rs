@@ -350,6 +350,12 @@ impl Catalogue {
         Ok(entry.and_then(|it| copy::lost_revisions(it.modified, str::from_utf8(&it.value).ok()?)))
     }
 
+    /// Returns the end of the [lost revisions](Self::lost_revisions) in this node's copy, or 0.
+    #[must_use]
+    pub fn recovery_of_main(&self) -> u64 {
+        self.copy().lost_revisions().map_or(0, |lost| lost.end)
+    }
+
     /// Waits until this node learns of a recovery of `main` that is later than `known`.
     #[purlin_macros::compiled_once]
     pub async fn recovered_after(&self, known: u64) {

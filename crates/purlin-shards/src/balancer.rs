@@ -7,7 +7,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use purlin_consensus::ManageError;
-use purlin_coordination::catalogue::plan::{HostState, Plan, Step, cancels_move};
+use purlin_coordination::catalogue::{
+    ShardTable as _,
+    plan::{HostState, Plan, Step, cancels_move},
+};
 use purlin_core::NodeName;
 use purlin_host::Alarm;
 use tokio::time::{Instant, sleep, timeout};
@@ -51,6 +54,8 @@ impl Inner {
             self.known.lock().clear();
             tokio::select! {
                 biased;
+                // Work from before a recovery must not continue with requests that name it.
+                () = self.catalogue.recovered_after(self.catalogue.recovery_of_main()) => {}
                 () = self.until_leading(false) => {}
                 () = Box::pin(self.balance()) => {}
                 () = Box::pin(self.maintain_stores()) => {}
@@ -118,7 +123,16 @@ impl Inner {
 
     /// Takes one step for each shard that needs one. Returns whether any shard is not at rest.
     async fn round(&self, table: &Table, survey: &Survey, memory: &mut Memory) -> bool {
-        let shards = table.shards();
+        let (shards, recovery) = (table.shards(), self.catalogue.recovery_of_main());
+        if shards
+            .iter()
+            .any(|it| it.layout.is_unconfirmed(recovery) && survey.shards.contains_key(&it.group))
+        {
+            self.catalogue.write_back_all().await;
+            if let Err(why) = self.confirm_stores().await {
+                tracing::debug!(why, "cannot confirm the stores after a recovery; retrying");
+            }
+        }
         let steps = self.steps(table, &shards, survey, memory).await;
         let results = steps.iter().map(|(at, step)| self.take(&shards[*at], step, survey));
         let results = join_all(Vec::from_iter(results)).await;

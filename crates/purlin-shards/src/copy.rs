@@ -25,7 +25,7 @@ use crate::{
     Kind, ShardError,
     directory::Listed,
     layout::{Generation, Layout},
-    lifecycle::{AT_ONCE, REQUEST_WITHIN},
+    lifecycle::AT_ONCE,
     shards::Inner,
     space::SpaceCheck,
 };
@@ -124,15 +124,8 @@ impl Inner {
         if is_torn {
             sleep(WRITE_BACK_WITHIN).await;
         }
-        // The copy opens the current shards. If they have ended, only a write-back can save the store.
-        if seen.confirmed_at.unwrap_or(0) < recovery {
-            for group in seen.current.iter().flat_map(|it| seen.groups(it)) {
-                if self.raft.confirm_majority(&group, REQUEST_WITHIN).await.is_ok() {
-                    self.confirm(&seen.id, &group).await?;
-                    break;
-                }
-            }
-        }
+        // The copy opens the current shards.
+        self.confirm_if_working(seen, recovery).await?;
         let begun = self.change(&seen.id, |now, _| {
             now.attempt = now.attempt.max(recovery) + 1;
             if is_wanted(now) { Ok(()) } else { Err(overtaken()) }

@@ -71,7 +71,7 @@ pub(crate) struct Layout {
     /// Why the last re-shard was abandoned.
     pub(crate) failure: Option<String>,
     pub(crate) is_removed: bool,
-    /// The revision of `main` at which the store was removed, or its shards were put to use after a recovery.
+    /// The revision of `main` at which the store was removed, or its shards were found working after a recovery.
     /// No copy from before it replaces this record. Release 0.1.2 ignores it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) confirmed_at: Option<u64>,
@@ -195,6 +195,11 @@ impl Layout {
         self.generations().map(|it| it.number).chain(self.confirmed_at).max().unwrap_or(0)
     }
 
+    /// Whether a copy from before the recovery of `main` at revision `recovery` can replace the current shards.
+    pub(crate) fn is_unconfirmed(&self, recovery: u64) -> bool {
+        self.usable().is_some_and(|it| it.number.max(self.confirmed_at.unwrap_or(0)) < recovery)
+    }
+
     /// Whether the store needs no forming, copying or ending.
     pub(crate) fn is_settled(&self) -> bool {
         self.is_open && self.next.is_none() && self.discarded.is_empty() && !self.is_removed
@@ -204,7 +209,7 @@ impl Layout {
     /// `recovery` and has progress that the recovery has lost. The shards that it had replaced are discarded.
     pub(crate) fn restored_over(&self, main: Option<&Self>, recovery: u64) -> Option<Self> {
         let progress =
-            |it: &Self| (it.current.as_ref().map(|it| it.number), it.attempt, it.confirmed_at);
+            |it: &Self| (it.current.as_ref().map(|it| it.number), it.attempt, it.last_revision());
         let is_ahead = main.map_or(!self.is_removed, |main| match main.is_removed {
             _ if main.confirmed_at > Some(self.last_revision()) => false,
             // The store was created again after its removal.

@@ -1,13 +1,15 @@
 //! Brings back the records of the shard table that a recovery of `main` has lost.
 //!
-//! A node whose copy is ahead writes it back, so that a store finds the shards of a lost re-shard. That must end
-//! once the old shards take writes again. So whatever lets them do that first confirms their record.
+//! A node whose copy is ahead writes it back, so that a store finds the shards of a lost re-shard. That must not
+//! replace shards that take writes. So once the reachable nodes have written back, each store with a working shard
+//! is confirmed. Any other store is confirmed before one of its shards is recovered or opened.
 //!
 //! A copy that comes later names shards that no store has. Its node stops their logs, and after a start or a pause
 //! it asks `main` before it uses the copy.
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use purlin_consensus::Raft;
 use purlin_coordination::{
     catalogue::{MAIN, ShardTable},
@@ -21,6 +23,7 @@ use crate::{
     ShardError,
     directory::Table,
     layout::{Generation, Layout, StoreId},
+    lifecycle::REQUEST_WITHIN,
     removed,
     shards::Inner,
 };
@@ -134,8 +137,8 @@ impl Inner {
         let recovery = self.last_recovery().await?;
         let confirmed = self.update(id, |layout, revision| {
             let needs_it = |it: &&mut Layout| {
-                it.confirmed_at.unwrap_or(0) < recovery
-                    && it.usable().is_some_and(|used| it.groups(used).iter().any(|it| it == group))
+                it.is_unconfirmed(recovery)
+                    && it.current.iter().flat_map(|used| it.groups(used)).any(|it| it == group)
             };
             if let Some(layout) = layout.as_mut().filter(needs_it) {
                 layout.confirmed_at = Some(revision);
@@ -143,6 +146,29 @@ impl Inner {
             Ok(())
         });
         confirmed.await.map(drop)
+    }
+
+    /// Confirms the record `seen` if one of its shards has a majority. If they have all ended, only a write-back
+    /// can save the store.
+    #[purlin_macros::compiled_once]
+    pub(crate) async fn confirm_if_working(
+        &self,
+        seen: &Layout,
+        recovery: u64,
+    ) -> Result<(), ShardError> {
+        let works = |group: String| async move {
+            self.raft.confirm_majority(&group, REQUEST_WITHIN).await.ok().map(|()| group)
+        };
+        let used = seen.current.iter().filter(|_| seen.is_unconfirmed(recovery));
+        let mut checks =
+            FuturesUnordered::from_iter(used.flat_map(|it| seen.groups(it)).map(works));
+        while let Some(checked) = checks.next().await {
+            if let Some(group) = checked {
+                drop(checks);
+                return self.confirm(&seen.id, &group).await;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -161,6 +187,15 @@ impl ShardTable for Inner {
             // Cannot fail, because `self` owns the sender.
             drop(self.table.subscribe().wait_for(is_compared).await);
         })
+    }
+
+    fn confirm_stores(&self) -> BoxFuture<'_, Result<(), String>> {
+        let confirmed = async move {
+            let (recovery, table) = (self.last_recovery().await?, self.current_table().await?);
+            let all = table.layouts.values().map(|it| self.confirm_if_working(it, recovery));
+            join_all(Vec::from_iter(all)).await.into_iter().collect::<Result<(), ShardError>>()
+        };
+        Box::pin(async move { confirmed.await.map_err(|error| error.to_string()) })
     }
 
     fn confirm_shard<'a>(&'a self, group: &'a str) -> BoxFuture<'a, Result<(), String>> {

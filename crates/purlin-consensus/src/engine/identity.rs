@@ -220,14 +220,8 @@ impl Engine {
     pub(crate) async fn wait_for_members(&self) -> bool {
         // openraft publishes the leadership before these metrics, from which the callers read the members.
         let mut metrics = self.0.raft.metrics();
-        while metrics
-            .borrow_and_update()
-            .membership_config
-            .membership()
-            .voter_ids()
-            .next()
-            .is_none()
-        {
+        let is_empty = |members: &Membership| members.voter_ids().next().is_none();
+        while is_empty(metrics.borrow_and_update().membership_config.membership()) {
             if metrics.changed().await.is_err() {
                 return false;
             }

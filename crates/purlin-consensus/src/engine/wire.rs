@@ -239,6 +239,8 @@ pub(crate) struct KnownRecoveries {
     pub(crate) last_at: u64,
     /// The number of the target group's epoch in the sender's catalogue.
     pub(crate) epoch: u32,
+    /// The last recovery of `main` in that catalogue.
+    pub(crate) of_main: u64,
 }
 
 /// Returns what a request says about recoveries, and the bytes from its header on.

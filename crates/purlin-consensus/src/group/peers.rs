@@ -182,9 +182,9 @@ impl GroupState {
         let options = CallOptions { within, key: PartitionKey(self.id), ..CallOptions::default() };
         let call = crate::engine::call_any_size(&self.rpc, &peer, method, options, |into| {
             if recovery > 0 && peer.supports(Capabilities::RECOVERIES) {
-                let epoch = self.recorded_epoch();
+                let (epoch, of_main) = (self.recorded_epoch(), self.recovery_of_main());
                 into.encode(&wire::RECOVERY_PREFIX);
-                into.encode(&wire::KnownRecoveries { last_at: recovery, epoch });
+                into.encode(&wire::KnownRecoveries { last_at: recovery, epoch, of_main });
             }
             into.encode(&wire::Header { group: self.id });
             into.put(body);

@@ -13,8 +13,8 @@
 //! The reverse also happens: lost voters return with their old majority, and reach no recovered log. So a request
 //! also names the epoch that the catalogue records for its group, and an older log refuses it.
 //!
-//! A lost node may also have ended a group that has been recovered since, or be about to. Neither its
-//! notification nor its request ends the recovered logs.
+//! A lost node may also have ended a group that has been recovered since, or be about to end a shard whose
+//! removal was lost. Neither its notification nor its request has an effect.
 //!
 //! A recovery is identified by the Unix time of its announcement in milliseconds. 0 stands for none.
 
@@ -118,13 +118,17 @@ impl GroupState {
         }
     }
 
-    /// Whether `command` ends a shard, and its sender knows only the earlier epoch `known`. The sender may
-    /// then follow the lost logs of `main`, whose table no longer has the shard.
-    pub(crate) fn is_outdated_end(&self, engine: &Engine, known: u32, command: &[u8]) -> bool {
+    pub(super) fn recovery_of_main(&self) -> u64 {
+        self.registrar.get().map_or(0, |it| it.recovery_of_main())
+    }
+
+    /// Whether `command` ends a shard, and its sender knows `main` only up to the earlier recovery `known`. The
+    /// sender then follows a lost table, which may lack a shard that is in use.
+    pub(crate) fn is_outdated_end(&self, known: u64, command: &[u8]) -> bool {
         self.recoveries.last() > 0
-            && known < engine.epoch().number
             && self.name.starts_with(Raft::PLACED_PREFIX)
             && Request::End.encode() == command
+            && known < self.recovery_of_main()
     }
 
     /// Lets the commands of a working group continue through the coming `recovery` of other groups.

@@ -107,11 +107,8 @@ impl RawHandler for Inbox {
             if let Err(rejection) = group_state.check_recovery(known.last_at, is_command) {
                 return refuse_outdated(&engine, request, is_command, &rejection);
             }
-            if is_command && group_state.is_outdated_end(&engine, known.epoch, body) {
-                return reject(
-                    &mut request,
-                    "the sender has missed a recovery of the shard".to_owned(),
-                );
+            if is_command && group_state.is_outdated_end(known.of_main, body) {
+                return reject(&mut request, "the sender has missed a recovery of main".to_owned());
             }
         }
         match self.kind {

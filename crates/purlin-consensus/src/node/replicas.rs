@@ -98,6 +98,11 @@ pub trait Registrar: Send + Sync + 'static {
     fn recorded_epoch(&self, _group: &str) -> u32 {
         0
     }
+
+    /// Returns the revision to which `main` has jumped in the last recovery that this node has read of, or 0.
+    fn recovery_of_main(&self) -> u64 {
+        0
+    }
 }
 
 /// One node's copy of a group. Nodes send it to each other, so its fields must not change.

@@ -146,6 +146,10 @@ impl Registrar for Hooks {
         record.filter(is_recovered).map_or(0, |it| it.position.0)
     }
 
+    fn recovery_of_main(&self) -> u64 {
+        self.0.upgrade().map_or(0, |inner| Catalogue(inner).recovery_of_main())
+    }
+
     /// Tokens and revisions grow more slowly than the time in microseconds, so that time is above all
     /// that the lost logs have issued. It stays below 2^53 until the year 2255.
     fn after_recovery(&self, group: &str, machine: &str, epoch: u32) -> Vec<Bytes> {

@@ -16,8 +16,6 @@ use super::{
     survey::{Failures, RecoveryParts},
 };
 
-const WRITE_BACK_ATTEMPTS: u32 = 3;
-
 /// What a recovery does with one group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Step {
@@ -232,11 +230,7 @@ impl Catalogue {
             && !failures.contains_key(MAIN)
         {
             // A member that fails here is asked again before its group is founded.
-            for _ in 0..WRITE_BACK_ATTEMPTS {
-                if self.write_back(None).await {
-                    break;
-                }
-            }
+            self.write_back_all().await;
             if matches!(main.remedy, Remedy::Empty(_))
                 && self.0.wants_autopilot
                 && let Err(error) = self.set_first_autopilot().await
@@ -255,7 +249,10 @@ impl Catalogue {
         let waiting = later.iter().filter(|it| it.remedy.new_voter().is_some());
         let groups = Vec::from_iter(waiting.map(|it| &it.group).chain(&abandoned).cloned());
         match self.set_wanted(wanted).await.and(self.remove(&abandoned).await) {
-            Ok(()) => failures.extend(self.recover_on_each(recoveries(&later)).await),
+            Ok(()) => {
+                let recovered = self.recover_on_each(recoveries(&later));
+                failures.extend(tokio::join!(biased; recovered, self.confirm_stores(steps)).0);
+            }
             Err(error) => {
                 let text = format!("the catalogue was not updated: {error}");
                 failures.extend(groups.into_iter().map(|group| (group, (text.clone(), true))));
@@ -275,6 +272,15 @@ impl Catalogue {
         }
         failures.extend(self.recover_on_each(discards).await);
         failures
+    }
+
+    /// The balancer does this too, but a lost node may return as soon as the recovery has ended.
+    async fn confirm_stores(&self, steps: &[Step]) {
+        if let Some(table) = self.shard_table().filter(|_| steps.iter().any(|it| it.group == MAIN))
+            && let Err(why) = table.confirm_stores().await
+        {
+            tracing::warn!(why, "the balancer must confirm the sharded stores");
+        }
     }
 
     async fn recover_on_each(&self, work: BTreeMap<NodeName, RecoveryParts>) -> Failures {

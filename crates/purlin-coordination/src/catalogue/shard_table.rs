@@ -17,7 +17,10 @@ pub trait ShardTable: Send + Sync {
     /// Waits until `main` has what its recovery at revision `recovery` has lost, and this copy still had.
     fn written_back(&self, recovery: u64) -> BoxFuture<'_, ()>;
 
-    /// Keeps older copies of the table from replacing the shard `group`, or explains why that has failed.
+    /// Keeps older copies of the table from replacing the stores that have a working shard.
+    fn confirm_stores(&self) -> BoxFuture<'_, Result<(), String>>;
+
+    /// The same for the store of the shard `group`, which is about to work again.
     fn confirm_shard<'a>(&'a self, group: &'a str) -> BoxFuture<'a, Result<(), String>>;
 }
 

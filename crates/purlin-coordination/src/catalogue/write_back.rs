@@ -13,6 +13,7 @@ use super::Catalogue;
 pub(crate) const WRITE_BACK_METHOD: &str = "purlin-catalogue.write-back";
 /// The request names one group, or none for all. The reply says whether `main` now has what the receiver knows.
 const WRITE_BACK: Method<Option<String>, bool> = Method::new(WRITE_BACK_METHOD);
+const ATTEMPTS: u32 = 3;
 const WRITE_WITHIN: Duration = Duration::from_secs(2);
 const REPLY_WITHIN: Duration = Duration::from_secs(3);
 
@@ -34,6 +35,16 @@ impl Catalogue {
             self.write_back_here(group)
         );
         is_written && replies.into_iter().all(|(_, reply)| reply.unwrap_or(true))
+    }
+
+    /// Gives all reachable members the time to write back what they have.
+    #[purlin_macros::compiled_once]
+    pub async fn write_back_all(&self) {
+        for _ in 0..ATTEMPTS {
+            if self.write_back(None).await {
+                return;
+            }
+        }
     }
 
     async fn write_back_here(&self, group: Option<&str>) -> bool {

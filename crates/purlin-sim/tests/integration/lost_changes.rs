@@ -8,7 +8,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use purlin::Node;
+use purlin::{Node, shards::Kind};
 use purlin_sim::{World, ms, secs};
 
 use crate::{
@@ -158,6 +158,54 @@ fn a_shard_that_a_survivor_knows_as_replaced_takes_no_write_in_a_recovery() {
         world.run_for(secs(2)).unwrap();
     }
     assert_has(&mut world, "c", &keys);
+}
+
+/// Returns a cluster in which `a` and `b` have removed `s` while `c`, which has its only replica, is stopped.
+fn removed_without_its_shard() -> World {
+    let mut world = with_spares(&[]);
+    let create_on_c = async |node: Node| {
+        node.shards().create_with("s", 1, 1).await.unwrap();
+        let to = "c".parse().unwrap();
+        node.shards().move_shard((Kind::Keys, "s", 0), None, Some(&to)).await.unwrap();
+    };
+    world.on("a", create_on_c).unwrap();
+    world.run_for(secs(5)).unwrap().crash("c").run_for(secs(3)).unwrap().on("a", remove).unwrap();
+    world
+}
+
+#[test]
+fn a_lost_removal_does_not_reach_a_shard_that_needed_no_recovery() {
+    for (is_created_again, is_frozen) in [(false, false), (true, false), (false, true)] {
+        let mut world = removed_without_its_shard();
+        world.run_for(secs(if is_created_again { 60 } else { 15 })).unwrap();
+        if is_created_again {
+            let create =
+                async |node: Node| drop(node.shards().create_with("s", 1, 1).await.unwrap());
+            world.on("a", create).unwrap();
+            world.run_for(secs(1)).unwrap();
+        }
+        for name in ["a", "b"] {
+            _ = if is_frozen { world.pause(name, secs(14)) } else { world.crash(name) };
+        }
+        lose(&mut world, &[]);
+        world.on("c", recover).unwrap();
+        let keys = keep_writing(&mut world, "c");
+        for name in ["a", "b"].into_iter().filter(|_| !is_frozen) {
+            world.restart(name).unwrap();
+        }
+        assert_has(world.run_for(secs(20)).unwrap(), "c", &keys);
+    }
+}
+
+#[test]
+fn a_recovery_of_only_main_also_confirms_the_working_stores() {
+    let mut world = removed_without_its_shard();
+    lose(world.run_for(secs(1)).unwrap(), &["a", "b"]);
+    let recover_main = async |node: Node| node.raft().unwrap().recover("main", true).await;
+    world.on("c", recover_main).unwrap().unwrap();
+    let keys = keep_writing(&mut world, "c");
+    world.run_for(secs(3)).unwrap().restart("a").unwrap().restart("b").unwrap();
+    assert_has(world.run_for(secs(20)).unwrap(), "c", &keys);
 }
 
 #[test]

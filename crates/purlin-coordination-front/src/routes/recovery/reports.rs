@@ -160,6 +160,11 @@ fn describe<'a>(step: &'a Step, survey: &Survey) -> (&'static str, Option<&'a No
                 );
                 text += &format!("; the damaged copy on {other} ends at {last}, and is discarded");
             }
+            for other in step.discarding.iter().filter(|it| has_old_log(survey, it, &step.group)) {
+                text += &format!(
+                    "; the log on {other} belongs to an earlier history, and is discarded"
+                );
+            }
             let kept = &survey.replicas[node][&step.group];
             if kept.voters.iter().flatten().any(|(voter, log, _)| voter == node && *log != kept.log)
             {
@@ -283,6 +288,16 @@ mod tests {
             let later = vec![recovered(), Replica { is_excluded, ..voter(2) }];
             assert_eq!(actions(false, later), ["recover true", "returned false"]);
         }
+    }
+
+    #[test]
+    fn a_preview_names_the_earlier_logs_that_a_second_recovery_discards() {
+        let survey = survey(vec![
+            Replica { epoch: 1, ..voter(1) },
+            Replica { is_excluded: true, ..voter(2) },
+        ]);
+        let finding = report(&survey.recovery()[0], &survey).finding;
+        assert!(finding.contains("the log on n2 belongs to an earlier history"), "{finding}");
     }
 
     #[test]
