@@ -44,7 +44,9 @@ mod tests {
 
     #[test]
     fn a_removal_covers_the_earlier_shards_and_tables_of_its_store() {
-        let list = add(b"", &Layout { confirmed_at: Some(20), ..layout(Kind::Keys, "a", 5) });
+        let mut removed = layout(Kind::Keys, "a", 5);
+        removed.confirmed_at = Some(20);
+        let list = add(b"", &removed);
         let covered = [(Kind::Keys, 9), (Kind::Tables, 9), (Kind::Events, 9), (Kind::Keys, 21)]
             .map(|(kind, number)| contains(list.as_bytes(), &layout(kind, "a", number)));
         assert_eq!(covered, [true, true, false, false]);

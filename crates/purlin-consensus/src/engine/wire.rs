@@ -249,7 +249,7 @@ pub(crate) fn take_recoveries(bytes: &[u8]) -> (KnownRecoveries, &[u8]) {
         Ok((RECOVERY_PREFIX, rest)) => postcard::take_from_bytes(rest).ok(),
         _ => None,
     }
-    .unwrap_or((KnownRecoveries::default(), bytes))
+    .unwrap_or_else(|| (KnownRecoveries::default(), bytes))
 }
 
 /// Decodes the header and returns it with the remaining bytes.
