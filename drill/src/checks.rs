@@ -239,8 +239,17 @@ fn of_sagas(record: &Record, orders: &BTreeSet<u64>, report: &Report, found: &mu
     );
     found.add(Violation::UnfinishedJob, "sagas", sagas.iter().filter(|(_, it)| *it != "completed"));
     let completed = || sagas.iter().filter(|(_, it)| *it == "completed").map(|(order, _)| order);
+    let precedes_recovery = |order: &&u64| {
+        record.recovered.last().is_some_and(
+            |last| !matches!(record.orders.get(order), Some(Outcome::Done(at)) if *at > last.end),
+        )
+    };
     for (what, stored) in [("rows", reserved), ("sharded keys", indexed)] {
-        found.add(Violation::JobWithoutEffect, what, completed().filter(|it| !stored.contains(it)));
+        let (earlier, others): (Vec<u64>, Vec<u64>) =
+            completed().filter(|it| !stored.contains(it)).partition(precedes_recovery);
+        found.add(Violation::JobWithoutEffect, what, others.into_iter());
+        let earlier_what = format!("{what} of orders before a recovery");
+        found.add(Violation::JobWithoutEffect, &earlier_what, earlier.into_iter());
         found.add(Violation::EffectWithoutEvent, what, stored.difference(orders));
     }
     let miscounted = Some((counted, reserved.len())).filter(|_| *counted != reserved.len() as u64);
@@ -266,11 +275,11 @@ fn of_consumers(
             *entries.entry(*order).or_default() += 1;
         }
     }
-    found.add(
-        Violation::SinkSkipped,
-        "orders",
-        orders.iter().filter(|it| !entries.contains_key(it)),
-    );
+    let skipped = orders.iter().filter(|it| !entries.contains_key(it));
+    let (unknown, others): (Vec<u64>, Vec<u64>) =
+        skipped.partition(|it| record.orders.get(it) == Some(&Outcome::Unknown));
+    found.add(Violation::SinkSkipped, "orders", others.into_iter());
+    found.add(Violation::SinkSkipped, "orders with an unknown outcome", unknown.into_iter());
     found.add(Violation::CountedTwice, "booked orders", entries.iter().filter(|(_, it)| **it > 1));
 }
 

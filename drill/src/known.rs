@@ -75,13 +75,19 @@ pub const KNOWN: &[Known] = &[
         fault: "A recovery continues each group from its own newest copy, so the groups can lose different writes",
         actions: &[Action::LoseMajority, Action::LoseAndReturn],
         signs: &[
-            (Violation::JobWithoutEffect, ""),
+            (Violation::JobWithoutEffect, "before a recovery"),
             (Violation::EffectWithoutEvent, ""),
             (Violation::EventWithoutJob, "just before a recovery"),
             (Violation::CountedTwice, "booked orders"),
             (Violation::Outage, "has missed the positions"),
         ],
-        replay: ("0:packet-loss:616 2600:lose-majority:446", 1),
+        replay: ("0:packet-loss:616 2600:lose-majority:446", 10),
+    },
+    Known {
+        fault: "A recovery commits an event that the lost leader had replaced",
+        actions: &[Action::LoseMajority, Action::LoseAndReturn],
+        signs: &[(Violation::SinkSkipped, "unknown outcome"), (Violation::FalseAudit, "no hole")],
+        replay: ("3187:partition:998 3196:crash:844 2521:lose-and-return:781", 467),
     },
     Known {
         fault: "The node that starts last replaces a subscription's query",
