@@ -20,7 +20,7 @@ pub trait ShardTable: Send + Sync {
     /// Keeps older copies of the table from replacing the stores that have a working shard.
     fn confirm_stores(&self) -> BoxFuture<'_, Result<(), String>>;
 
-    /// The same for the store of the shard `group`, which is about to work again.
+    /// Keeps older copies of the table from replacing the store of the shard `group`, before that shard is recovered.
     fn confirm_shard<'a>(&'a self, group: &'a str) -> BoxFuture<'a, Result<(), String>>;
 }
 
