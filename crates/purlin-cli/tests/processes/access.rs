@@ -47,7 +47,8 @@ fn a_node_that_joins_with_a_join_token_gets_no_usable_admin_token() {
 fn verification_finds_an_edited_log_and_with_kept_heads_a_shortened_one() {
     let cluster = Cluster::start(2);
     let user = &cluster.sandbox;
-    for name in ["ada", "bob"] {
+    // A name of hexadecimal digits could also occur in a hash.
+    for name in ["kim", "bob"] {
         user.expect_exit(0, &format!("--node n2 token create {name}"));
     }
     assert_eq!(user.json("audit ls")["entries"].as_array().unwrap().len(), 2);
@@ -60,7 +61,7 @@ fn verification_finds_an_edited_log_and_with_kept_heads_a_shortened_one() {
         assert_eq!(output.status.code(), Some(1));
         String::from_utf8(output.stdout).unwrap()
     };
-    fs::write(&file, text.replace("ada", "eve")).unwrap();
+    fs::write(&file, text.replace("kim", "eve")).unwrap();
     assert!(problem("").contains("n2: a line after entry 1 was changed"));
     assert!(problem("--dir up/n2/data/audit").contains("after entry 1"));
     fs::write(&file, text.split_inclusive('\n').take(3).collect::<String>()).unwrap();
