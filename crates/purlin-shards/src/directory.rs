@@ -71,7 +71,7 @@ impl Table {
 
 impl Inner {
     /// Keeps the copy equal to the table in `main`. Never returns.
-    pub(crate) async fn follow(&self) {
+    pub(crate) async fn follow(self: &Arc<Self>) {
         loop {
             if let Err(error) = Box::pin(self.follow_until_error()).await {
                 tracing::debug!(%error, "cannot follow the shard table; retrying");
@@ -80,7 +80,7 @@ impl Inner {
         }
     }
 
-    async fn follow_until_error(&self) -> Result<(), KvError> {
+    async fn follow_until_error(self: &Arc<Self>) -> Result<(), KvError> {
         let (kv, mut table, mut after) = (self.main.kv(), Table::default(), None);
         loop {
             let page = kv.scan(KEY_PREFIX, after.as_deref(), limits::PAGE_MAX).await?;

@@ -2,7 +2,8 @@
 //!
 //! A node whose copy is ahead writes it back, so that a store finds the shards of a lost re-shard. That must not
 //! replace shards that take writes. So once the reachable nodes have written back, each store with a working shard
-//! is confirmed. Any other store is confirmed before one of its shards is recovered or opened.
+//! is confirmed. Any other store is confirmed before one of its shards is recovered or opened. A shard can also
+//! return with its nodes, so a node that has started since the recovery confirms a store with an open shard itself.
 //!
 //! A copy that comes later names shards that no store has. Its node stops their logs, and after a start or a pause
 //! it asks `main` before it uses the copy.
@@ -26,6 +27,7 @@ use crate::{
     lifecycle::REQUEST_WITHIN,
     removed,
     shards::Inner,
+    survey::Survey,
 };
 
 /// The last recovery of `main` that the copy was compared with. Absent before the first.
@@ -44,7 +46,11 @@ impl Inner {
 
     /// Writes the records that `main` has lost in the recovery at revision `recovery`, and that this
     /// node's copy still has. Returns whether there were any.
-    pub(crate) async fn write_back(&self, main: &Table, recovery: u64) -> Result<bool, KvError> {
+    pub(crate) async fn write_back(
+        self: &Arc<Self>,
+        main: &Table,
+        recovery: u64,
+    ) -> Result<bool, KvError> {
         let compared = self.data.upgrade().and_then(|data| data.read(RECOVERY_FILE).ok()?);
         if compared.is_some_and(|text| text.trim() == recovery.to_string()) {
             return Ok(false);
@@ -58,12 +64,22 @@ impl Inner {
             own.restored_over(main, recovery)
         };
         let lost = Vec::from_iter(self.table.borrow().layouts.values().filter_map(lost));
+        let is_late = !lost.is_empty() && self.has_started_since(recovery);
+        let survey = if is_late { self.survey(main).await } else { Survey::default() };
         for layout in &lost {
-            tracing::warn!(
-                "writing back the record of {}, which a recovery of main has lost",
-                layout.id
-            );
-            let (key, value) = (layout.id.key(), layout.encode().into());
+            let id = &layout.id;
+            let in_use = main.layouts.get(id).filter(|it| would_lose_writes(it, layout, &survey));
+            let record = if let Some(in_use) = in_use {
+                let mut confirmed = Layout::clone(in_use);
+                confirmed.confirmed_at = Some(main.revision);
+                confirmed.encode()
+            } else {
+                tracing::warn!(
+                    "writing back the record of {id}, which a recovery of main has lost"
+                );
+                layout.encode()
+            };
+            let (key, value) = (id.key(), record.into());
             let unchanged = Condition::Modified {
                 key: key.clone(),
                 is: Relation::Less,
@@ -82,6 +98,14 @@ impl Inner {
             DataDir::store_if_open(&self.data, RECOVERY_FILE, format!("{recovery}\n")).await;
         }
         Ok(!lost.is_empty())
+    }
+
+    /// Whether this node has started or resumed after the recovery at revision `recovery`, which is its Unix time
+    /// in microseconds.
+    fn has_started_since(&self, recovery: u64) -> bool {
+        let (since, clock) = (self.raft.running_since(), self.rpc.clock());
+        let age = Duration::from_millis(clock.wall().as_millis().saturating_sub(recovery / 1_000));
+        clock.continuous().saturating_since(since) <= age
     }
 
     /// Stops the logs of the shards that only this node's copy has, and deletes their records. A log is kept
@@ -170,6 +194,13 @@ impl Inner {
         }
         Ok(())
     }
+}
+
+/// Whether the record `copy` would end a shard of the record `main` that takes writes.
+fn would_lose_writes(main: &Layout, copy: &Layout, survey: &Survey) -> bool {
+    let is_ended = |used: &&Generation| copy.usable().is_none_or(|it| it.number != used.number);
+    let is_open = |group: &String| survey.shards.get(group).is_some_and(|it| it.closed.is_none());
+    main.usable().filter(is_ended).is_some_and(|used| main.groups(used).iter().any(is_open))
 }
 
 impl ShardTable for Inner {

@@ -209,6 +209,25 @@ fn a_recovery_of_only_main_also_confirms_the_working_stores() {
 }
 
 #[test]
+fn a_lost_removal_does_not_reach_a_store_whose_shard_has_just_returned() {
+    for phase in [0, 750, 1_500, 2_250] {
+        let mut world = with_shard_on_spares();
+        world.crash("c").crash("d").crash("e").crash("f");
+        world.run_for(secs(5)).unwrap().on("a", remove).unwrap();
+        lose(&mut world, &["a", "b"]);
+        let recover_main = async |node: Node| node.raft().unwrap().recover("main", true).await;
+        world.on("c", recover_main).unwrap().unwrap();
+        let keys = keep_writing(&mut world, "c");
+        world.run_for(ms(phase)).unwrap().restart("d").unwrap().restart("e").unwrap();
+        let written = Arc::clone(&keys);
+        let has_written =
+            move |_: &World| (!written.lock().is_empty()).then_some(()).ok_or_else(String::new);
+        world.until(("a write", has_written), secs(30)).unwrap().restart("a").unwrap();
+        assert_has(world.run_for(secs(20)).unwrap(), "c", &keys);
+    }
+}
+
+#[test]
 fn the_old_majority_of_main_does_not_finish_a_lost_removal() {
     let mut world = with_shard_on_spares();
     world.crash("c").crash("d").crash("e").crash("f");
