@@ -5,7 +5,7 @@ use std::time::Duration;
 use purlin_net::History;
 
 use super::Raft;
-use crate::group::Role;
+use crate::{engine::Engine, group::Role};
 
 /// The group from whose logs the cluster's history is derived.
 const MAIN: &str = "main";
@@ -54,6 +54,14 @@ impl Raft {
     pub fn history_as_leader(&self, name: &str) -> Option<History> {
         let is_leader = self.group_state(name).ok()?.status()?.role == Role::Leader;
         History::new(self.engine(name).ok().filter(|_| is_leader)?.logs())
+    }
+
+    /// Founds the cluster's history before a recovery of `main` leaves only this node's log in the list. A second
+    /// recovery from another log would otherwise get another history, and neither could exclude the other.
+    pub(super) fn found_history_before_recovery(&self, name: &str, engine: &Engine) {
+        if let Some(history) = History::new(engine.logs()).filter(|_| name == MAIN) {
+            self.0.rpc.transport().found_history(&history.of_main());
+        }
     }
 
     /// Returns the sorted names of the groups whose log on this node belongs to another founding

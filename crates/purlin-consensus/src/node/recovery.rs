@@ -184,6 +184,7 @@ impl Raft {
         {
             return refused(why);
         }
+        self.found_history_before_recovery(name, &engine);
         group_state.forget_session();
         group_state.end_exemption();
         let recorded = self.0.registrar.get().map_or(0, |it| it.recorded_epoch(name));

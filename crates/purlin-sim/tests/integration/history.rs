@@ -10,7 +10,7 @@ use purlin_sim::{
     secs,
 };
 
-use crate::catalogue::catalogue;
+use crate::catalogue::{catalogue, recover};
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -56,6 +56,20 @@ fn get(world: &mut World, name: &str) -> Result<Option<Vec<u8>>, Failure> {
 fn a_disk_from_before_a_rebuild_is_refused() -> Result<(), Failure> {
     let scenario = scenarios::find("returning-disk").unwrap();
     (1..=6).try_for_each(|seed| scenario.run(RunOptions { seed, steps: 0 }).map(drop))
+}
+
+#[test]
+fn two_recoveries_from_before_the_first_history_get_the_same_one() -> Result<(), Failure> {
+    let mut world = cluster(3)?;
+    NAMES.into_iter().for_each(|name| crash_and_remove_history(&mut world, name));
+    for name in ["n1", "n2"] {
+        world.restart(name)?.run_for(secs(10))?.on(name, recover)?;
+        world.run_for(secs(10))?.crash(name);
+    }
+    world.restart("n1")?.restart("n2")?.run_for(secs(10))?;
+    let has_stopped = |node: &Node| node.raft().unwrap().is_excluded("main");
+    assert_eq!(["n1", "n2"].map(|name| world.at(name, has_stopped)), [Some(true), Some(false)]);
+    Ok(())
 }
 
 #[test]

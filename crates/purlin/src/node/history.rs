@@ -3,7 +3,7 @@
 //! The leader of the group `main` founds the history if no peer has supplied one. It takes the
 //! random numbers of the group's logs. If it crashes before its peers know the history, the next
 //! leader derives the same one. A cluster of an earlier release gets its history in the same way,
-//! as soon as an upgraded node leads.
+//! as soon as an upgraded node leads. A node that recovers `main` before then founds it too.
 //!
 //! A cluster without Raft has no history until a backup is restored into it. Its nodes may start
 //! apart and must merge later, so only the restore tells a second founding from a partition.
