@@ -14,7 +14,7 @@ use purlin::core::Rng;
 use purlin_cli::Shell;
 use purlin_client::{Client, Request, Timeouts, api::cluster::Drain};
 use tokio::{
-    sync::{Mutex, Notify, RwLock, watch},
+    sync::{Mutex, MutexGuard, Notify, RwLock, watch},
     time::{Instant, sleep},
 };
 
@@ -84,6 +84,8 @@ pub(crate) struct Drill {
     pub(crate) backup_begins: Notify,
     /// A restore has it exclusively, so that no backup is taken of a cluster that is half restored.
     pub(crate) cluster: RwLock<()>,
+    /// Each step has the lock of its [`Lane`].
+    lanes: [Mutex<()>; 4],
     /// When the last step began.
     pub(crate) step_began: Cell<Duration>,
     /// The last time at which each member had all writes.
@@ -153,6 +155,7 @@ impl Drill {
             backed_up_at: Cell::new(None),
             backup_begins: Notify::new(),
             cluster: RwLock::new(()),
+            lanes: Default::default(),
             step_began: Cell::default(),
             calm_at: Cell::default(),
             healed_at: Cell::default(),
@@ -196,11 +199,11 @@ impl Drill {
         self.until_ok("the shop to open", async || self.read_cluster().await.map(drop)).await?;
         self.load.set(Load::Full);
         sleep(QUIET_FOR).await;
-        let (lanes, (begun, _)) = (<[Mutex<()>; 4]>::default(), watch::channel(0));
+        let (begun, _) = watch::channel(0);
         let step = async |(at, step): (usize, &Step)| {
             drop(begun.subscribe().wait_for(|begun| *begun == at).await);
             sleep(step.pause).await;
-            let _turn = lanes[step.action.lane() as usize].lock().await;
+            let _turn = self.turn(step.action.lane()).await;
             begun.send_replace(at + 1);
             self.run_step(*step).await
         };
@@ -216,6 +219,11 @@ impl Drill {
         self.check_audit().await?;
         self.check_redundancy().await;
         Ok(())
+    }
+
+    /// Waits for the end of the step in `lane`, and delays the next one.
+    pub(crate) async fn turn(&self, lane: Lane) -> MutexGuard<'_, ()> {
+        self.lanes[lane as usize].lock().await
     }
 
     async fn run_step(&self, Step { action, choices, .. }: Step) -> Result<(), String> {

@@ -69,6 +69,10 @@ fn the_shop_survives_a_machine_that_the_autopilot_replaces() {
 #[test]
 fn the_shop_survives_lost_machines_that_return_after_a_recovery() {
     assert_holds(&simulate(3, "3500:lose-and-return:3"));
+    // The second partition hides the survivor during its recovery.
+    let schedule =
+        "258:replace-all-disks:494 2525:lose-and-return:180 3105:partition:744 1710:partition:454";
+    assert_holds(&simulate(729, schedule));
 }
 
 #[test]

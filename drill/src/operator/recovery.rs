@@ -10,6 +10,7 @@ use tokio::time::sleep;
 use super::{Done, PROBE_WITHIN, ok_if};
 use crate::{
     drill::Drill,
+    schedule::Lane,
     shop::TICKETS,
     site::{Change, Name},
 };
@@ -65,11 +66,18 @@ impl Drill {
         self.record.borrow_mut().recovered.push(since..self.now() + PROBE_WITHIN);
         self.start(survivor, release).await?;
         self.repeat_on(survivor, &format!("recover --lost {} --yes-lose", names.join(","))).await?;
+        // If a fault hid the only recovered voter, nothing could show the recovery to the other nodes.
+        // So either the faults wait for the new voters, or the lost nodes do.
+        let calm = if rng.chance(0.5) { Some(self.turn(Lane::Faults).await) } else { None };
         for _ in 0..2 {
             self.add_machine().await?;
         }
         self.replace_gateways(self.running(), rng).await?;
         self.resume_tenant(survivor).await?;
+        let are_ready = async || try_join_all(self.running().iter().map(|it| self.probe(it))).await;
+        if calm.is_none() {
+            self.until_ok("the new nodes", are_ready).await?;
+        }
         for (name, plan) in lost {
             self.note(&format!("  {name} returns"));
             let start = async || self.site.apply(name, Change::Start(plan.clone())).await;
@@ -82,6 +90,8 @@ impl Drill {
             try_join_all(names.iter().map(|name| self.probe(name))).await
         };
         self.until_ok("the returned nodes", discard).await?;
+        self.until_ok("the new nodes", are_ready).await?;
+        drop(calm);
         self.members.borrow_mut().extend(names.iter().map(|name| (*name, Some(release))));
         // Their configuration still names the former gateways.
         let gateways = self.gateways.borrow().clone();
