@@ -73,6 +73,10 @@ fn the_shop_survives_lost_machines_that_return_after_a_recovery() {
     let schedule =
         "258:replace-all-disks:494 2525:lose-and-return:180 3105:partition:744 1710:partition:454";
     assert_holds(&simulate(729, schedule));
+    // One node's logs of the lost shards are discarded while the others still run them.
+    let schedule =
+        "283:lose-machine:436 1970:lose-and-return:438 1105:power-cut:947 317:power-cut:912";
+    assert_holds(&simulate(417, schedule));
 }
 
 #[test]

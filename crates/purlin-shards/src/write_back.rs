@@ -212,6 +212,10 @@ impl ShardTable for Inner {
         self.wanted_voters(group)
     }
 
+    fn may_have(&self, group: &str) -> bool {
+        self.will_open(group)
+    }
+
     fn written_back(&self, recovery: u64) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let is_compared = |it: &Table| it.layouts.is_empty() || it.revision >= recovery;

@@ -96,6 +96,12 @@ impl Drill {
         // Their configuration still names the former gateways.
         let gateways = self.gateways.borrow().clone();
         self.replace_gateways(gateways, rng).await?;
+        // The log of a program's group stops only once it is opened, and `status` then asks for another recovery.
+        let is_clean = async || {
+            self.purlin(survivor, "recover --yes-lose").await?;
+            self.purlin(survivor, "status").await
+        };
+        self.until_ok("the last old logs", is_clean).await?;
         for name in names {
             self.wait_for_voters().await?;
             self.remove_machine(name, true).await?;

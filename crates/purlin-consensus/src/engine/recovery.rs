@@ -12,8 +12,9 @@
 //! majority that is partitioned from all recovered members keeps running, which is why the loss
 //! must be permanent.
 //!
-//! Two recoveries may continue from different logs, and not know of each other. So an epoch is at least the Unix
-//! time of its recovery in seconds, and the later recovery excludes the logs of the earlier one.
+//! Two recoveries may continue from different logs, and not know of each other. So an epoch's number is at least
+//! the Unix time of its recovery in seconds, and its mark is that time in microseconds. The later recovery excludes the
+//! logs of the earlier one.
 //!
 //! # Source
 //! Ongaro 2014 §4 (a configuration is in force once it is appended).
@@ -22,7 +23,6 @@ use std::{collections::BTreeMap, io, sync::atomic::Ordering};
 
 use bytes::Bytes;
 use openraft::{async_runtime::watch::WatchReceiver as _, raft::AppendEntriesRequest};
-use purlin_core::WallTime;
 use purlin_net::{Peer, rpc::CallOptions};
 use purlin_store::shared::GroupLog;
 use serde::{Deserialize, Serialize};
@@ -40,21 +40,26 @@ use crate::hosted::Stamp;
 const EPOCH: u8 = 4;
 /// Metadata key that marks this log as excluded by a recovery.
 const EXCLUDED: u8 = 5;
+/// An epoch with a lower number counts recoveries, as in release 0.1.2. This Unix time was in 2001.
+const TIMES_FROM: u32 = 1_000_000_000;
 
 /// Identifies the recovery of the group that a log belongs to.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Epoch {
     /// 0 before the first recovery. Release 0.1.2 raises it by 1.
     pub(crate) number: u32,
-    /// Distinguishes recoveries with the same number.
+    /// Orders recoveries with the same number. It is random in release 0.1.2.
     pub(crate) mark: u64,
 }
 
 impl Epoch {
-    /// Returns the number for a recovery at `now`. `recorded` is the highest that another log is known to have.
-    pub(crate) fn next_number(self, recorded: u32, now: WallTime) -> u32 {
-        let seconds = u32::try_from(now.as_millis() / 1_000).unwrap_or(0);
-        self.number.max(recorded).saturating_add(1).max(seconds)
+    /// Returns the epoch of a recovery at the Unix time `at_us`. `recorded` is the highest number that another log
+    /// is known to have. `node` is a hash of the recovering node, which decides between equal times.
+    pub(crate) fn next(self, recorded: u32, at_us: u64, node: u64) -> Self {
+        let seconds = u32::try_from(at_us / 1_000_000).unwrap_or(0);
+        let number = self.number.max(recorded).saturating_add(1).max(seconds);
+        // The time is below 2^53.
+        Self { number, mark: (at_us << 11) | (node >> 53) }
     }
 
     /// Returns the epoch of `log` without opening its group.
@@ -101,13 +106,14 @@ impl RecoveryState {
 
     /// What to do about a message from a log of `epoch`.
     fn action_for(self, epoch: Epoch, is_blank: bool) -> EpochAction {
-        match epoch.number.cmp(&self.epoch.number) {
+        match epoch.cmp(&self.epoch) {
             _ if self.is_excluded => EpochAction::Refuse,
-            std::cmp::Ordering::Equal if epoch == self.epoch => EpochAction::Accept,
-            std::cmp::Ordering::Equal if is_blank => EpochAction::Adopt,
-            // Two members were recovered in the same second, and neither takes precedence.
-            std::cmp::Ordering::Equal => EpochAction::Refuse,
-            std::cmp::Ordering::Greater if is_blank => EpochAction::Adopt,
+            std::cmp::Ordering::Equal => EpochAction::Accept,
+            _ if is_blank && epoch.number >= self.epoch.number => EpochAction::Adopt,
+            // The marks of 0.1.2 do not show which recovery was the later one.
+            _ if epoch.number == self.epoch.number && epoch.number < TIMES_FROM => {
+                EpochAction::Refuse
+            }
             std::cmp::Ordering::Greater => EpochAction::Exclude,
             std::cmp::Ordering::Less => EpochAction::NotifySender,
         }
@@ -306,11 +312,15 @@ mod tests {
         assert_eq!(of(old).action_for(new, true), EpochAction::Adopt);
         assert_eq!(of(new).action_for(old, false), EpochAction::NotifySender);
         assert_eq!(of(new).action_for(epoch(1, 8), false), EpochAction::Refuse);
+        let (earlier, later) = (epoch(TIMES_FROM, 7), epoch(TIMES_FROM, 8));
+        assert_eq!(of(earlier).action_for(later, false), EpochAction::Exclude);
+        assert_eq!(of(later).action_for(earlier, false), EpochAction::NotifySender);
         assert_eq!(of(new).action_for(epoch(1, 8), true), EpochAction::Adopt);
         let given_up = RecoveryState { epoch: old, is_excluded: true };
         assert_eq!(given_up.action_for(old, false), EpochAction::Refuse);
-        let next = |recorded, ms| new.next_number(recorded, WallTime::from_millis(ms));
-        assert_eq!([next(0, 9_000), next(12, 9_000), next(0, 0)], [9, 13, 2]);
+        let next = |recorded, at_us| new.next(recorded, at_us, 0).number;
+        assert_eq!([next(0, 9_000_000), next(12, 9_000_000), next(0, 0)], [9, 13, 2]);
+        assert!(new.next(0, 9_000_000, u64::MAX) < new.next(0, 9_000_001, 0));
         assert_eq!(Epoch::decode(&new.encode()), Some(new));
     }
 }

@@ -2,11 +2,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::atomic::Ordering,
     time::Duration,
 };
 
 use futures_util::future::join_all;
-use purlin_core::NodeName;
+use purlin_core::{Fnv1a, NodeName};
 use tokio::time::Instant;
 
 use super::{
@@ -14,7 +15,7 @@ use super::{
     management::{ManageReply, into_result},
     reopen::ReopenMode,
 };
-use crate::engine::{Engine, Identity, Role, recovery::Epoch};
+use crate::engine::{Engine, Identity, Role};
 
 /// Timeout for checking whether the group still has a quorum, and for querying members' logs.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -188,10 +189,12 @@ impl Raft {
         group_state.forget_session();
         group_state.end_exemption();
         let recorded = self.0.registrar.get().map_or(0, |it| it.recorded_epoch(name));
-        let number = engine.epoch().next_number(recorded, self.0.clock.wall());
-        let epoch = Epoch { number, mark: self.0.rng.lock().next_u64() };
+        let node = Fnv1a::hash(self.0.me.as_str().as_bytes());
+        let at_us = self.recovery_time(node);
+        let epoch = engine.epoch().next(recorded, at_us, node);
         let machine = engine.applied().status().0;
-        let requests = self.0.registrar.get().map(|it| it.after_recovery(name, machine, number));
+        let requests =
+            self.0.registrar.get().map(|it| it.after_recovery(name, machine, epoch.number, at_us));
         let requests = requests.unwrap_or_default();
         if let Err(error) = engine.recover(epoch, &requests).await {
             into_result(name, ManageReply::from(error))?;
@@ -213,6 +216,16 @@ impl Raft {
         tracing::warn!(group = name, findings = ?recovery.findings(), "the group was recovered manually");
         recovery.is_done = true;
         Ok(recovery)
+    }
+
+    /// Returns the Unix time of the present recovery in microseconds. It is that of the announcement, so that two
+    /// recoveries have the same order in all groups. The hash `node` separates those of one millisecond.
+    fn recovery_time(&self, node: u64) -> u64 {
+        let at_ms = match self.last_recovery().load(Ordering::Relaxed) {
+            0 => self.0.clock.wall().as_millis(),
+            announced => announced,
+        };
+        at_ms.saturating_mul(1_000).saturating_add(node % 1_000)
     }
 
     /// Discards this node's log of group `name` if `recovered_on` has recovered the group without it.
@@ -323,6 +336,10 @@ impl Raft {
                 GroupError::Stopped => ManageError::Stopped(name.to_owned()),
                 error => ManageError::Refused(error.to_string()),
             })?;
+            // Other lost nodes may still run the shard, and would fill the new log.
+            if self.0.registrar.get().is_some_and(|it| it.is_unlisted_shard(name)) {
+                self.close_if_blank(name).await;
+            }
         }
         Ok(Recovery {
             group: name.to_owned(),

@@ -90,8 +90,14 @@ pub trait Registrar: Send + Sync + 'static {
     }
 
     /// Returns the encoded requests that a recovered group applies first. Each may apply twice.
-    fn after_recovery(&self, _group: &str, _machine: &str, _epoch: u32) -> Vec<Bytes> {
+    /// `at_us` is the Unix time of the recovery in microseconds.
+    fn after_recovery(&self, _group: &str, _machine: &str, _epoch: u32, _at_us: u64) -> Vec<Bytes> {
         Vec::new()
+    }
+
+    /// Whether `group` is a shard that no store has.
+    fn is_unlisted_shard(&self, _group: &str) -> bool {
+        false
     }
 
     /// Returns the number of the last known epoch of `group`. This node's log may have an earlier one.

@@ -150,11 +150,15 @@ impl Registrar for Hooks {
         self.0.upgrade().map_or(0, |inner| Catalogue(inner).recovery_of_main())
     }
 
+    fn is_unlisted_shard(&self, group: &str) -> bool {
+        let table = self.0.upgrade().and_then(|inner| Catalogue(inner).shard_table());
+        group.starts_with(Raft::PLACED_PREFIX) && table.is_some_and(|it| !it.may_have(group))
+    }
+
     /// Tokens and revisions grow more slowly than the time in microseconds, so that time is above all
     /// that the lost logs have issued. It stays below 2^53 until the year 2255.
-    fn after_recovery(&self, group: &str, machine: &str, epoch: u32) -> Vec<Bytes> {
+    fn after_recovery(&self, group: &str, machine: &str, epoch: u32, floor: u64) -> Vec<Bytes> {
         let Some(inner) = self.0.upgrade() else { return Vec::new() };
-        let floor = inner.rpc.clock().wall().as_millis().saturating_mul(1_000);
         if machine != Coordination::NAME {
             return inner.raises.lock().get(machine).map(|raise| raise(floor)).unwrap_or_default();
         }

@@ -250,10 +250,15 @@ impl Catalogue {
             if is_same || stored.is_some_and(|it| Record::decode(it).is_none()) {
                 continue;
             }
-            if let Some(later) = known.filter(|it| it.position.0 > now.position.0) {
-                // A recovery has excluded this log, which may know none of the new voters.
-                replaced.insert(group.clone(), later.voters.keys().cloned().collect());
-                continue;
+            if let Some(other) = known.filter(|it| it.position.0 >= now.position.0.max(1)) {
+                // A recovery may have excluded this log, which may know none of the new voters.
+                let is_later = other.position.0 > now.position.0;
+                if is_later || other.voters.keys().all(|it| !now.lists(it)) {
+                    replaced.insert(group.clone(), other.voters.keys().cloned().collect());
+                }
+                if is_later {
+                    continue;
+                }
             }
             let rounds = before.remove(group).unwrap_or(0) + 1;
             stale_rounds.insert(group.clone(), rounds);

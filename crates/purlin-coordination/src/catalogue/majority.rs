@@ -43,7 +43,9 @@ pub(super) fn newest<'a>(
     replicas: &BTreeMap<&'a NodeName, &'a Replica>,
 ) -> Option<(&'a NodeName, &'a Replica)> {
     let usable = replicas.iter().filter(|(_, it)| it.last.is_some() && !it.is_excluded);
-    usable.max_by_key(|(_, it)| (it.epoch, it.leads, it.last)).map(|(node, it)| (*node, *it))
+    usable
+        .max_by_key(|(_, it)| (it.epoch, it.recovery_mark, it.leads, it.last))
+        .map(|(node, it)| (*node, *it))
 }
 
 /// One side's report is not enough, because it may not have seen the other's restart yet.

@@ -14,6 +14,9 @@ pub trait ShardTable: Send + Sync {
     /// Returns the number of voters that the shard `group` should have.
     fn wanted_size(&self, group: &str) -> Option<usize>;
 
+    /// Whether a store has the shard `group`, or the table is not known yet.
+    fn may_have(&self, group: &str) -> bool;
+
     /// Waits until `main` has what its recovery at revision `recovery` has lost, and this copy still had.
     fn written_back(&self, recovery: u64) -> BoxFuture<'_, ()>;
 

@@ -130,6 +130,23 @@ fn the_later_of_two_independent_recoveries_stops_the_logs_of_the_earlier() {
 }
 
 #[test]
+fn of_two_recoveries_in_one_second_one_stops_all_its_logs() {
+    for gap in [0, 1, 300] {
+        let mut world = with_spares(&[]);
+        let create = async |node: Node| drop(node.shards().create("s", 2).await.unwrap());
+        world.on("a", create).unwrap();
+        world.run_for(secs(5)).unwrap().crash("b").isolate("c").run_for(secs(10)).unwrap();
+        world.spawn("a", recover).run_for(ms(gap)).unwrap().spawn("c", recover);
+        world.run_for(secs(20)).unwrap().heal().run_for(secs(10)).unwrap();
+        let stopped = |node: &Node| {
+            node.raft().unwrap().replicas().values().filter(|it| it.is_excluded).count()
+        };
+        let stopped = ["a", "c"].map(|name| world.at(name, stopped).unwrap());
+        assert!(stopped == [3, 0] || (gap < 300 && stopped == [0, 3]), "{gap} ms: {stopped:?}");
+    }
+}
+
+#[test]
 fn the_majority_of_a_shard_from_one_recovery_does_not_serve_after_the_next() {
     let mut world = with_shard_on_spares();
     world.crash("e").crash("f");
