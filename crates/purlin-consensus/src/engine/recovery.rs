@@ -8,7 +8,7 @@
 //! # Epochs
 //! The lost members might return and form their own majority. Every message therefore carries an
 //! epoch, which each recovery raises. A log that sees a later epoch is *excluded*: it
-//! stops immediately and permanently, and keeps its data until an operator discards it. An old
+//! stops immediately, and keeps its data until an operator discards it or recovers from it. An old
 //! majority that is partitioned from all recovered members keeps running, which is why the loss
 //! must be permanent.
 //!
@@ -38,7 +38,7 @@ use crate::hosted::Stamp;
 
 /// Metadata key of the epoch.
 const EPOCH: u8 = 4;
-/// Metadata key that marks this log as excluded by a recovery.
+/// Metadata key that marks this log as excluded by a recovery, unless its value is empty.
 const EXCLUDED: u8 = 5;
 /// An epoch with a lower number counts recoveries, as in release 0.1.2. This Unix time was in 2001.
 const TIMES_FROM: u32 = 1_000_000_000;
@@ -94,14 +94,15 @@ pub(super) struct RecoveryState {
 
 impl RecoveryState {
     pub(super) fn of(log: &GroupLog) -> io::Result<Self> {
+        let is_excluded = log.meta(EXCLUDED).is_some_and(|it| !it.is_empty());
         let Some(kept) = log.meta(EPOCH) else {
-            return Ok(Self { epoch: Epoch::default(), is_excluded: log.meta(EXCLUDED).is_some() });
+            return Ok(Self { epoch: Epoch::default(), is_excluded });
         };
         let epoch = Epoch::decode(&kept).ok_or_else(|| {
             let text = format!("the epoch of a log has {} bytes, not 12", kept.len());
             io::Error::new(io::ErrorKind::InvalidData, text)
         })?;
-        Ok(Self { epoch, is_excluded: log.meta(EXCLUDED).is_some() })
+        Ok(Self { epoch, is_excluded })
     }
 
     /// What to do about a message from a log of `epoch`.
@@ -135,6 +136,12 @@ enum EpochAction {
 /// Durably marks `log` as excluded. Its group stops when it is next opened.
 pub(crate) async fn mark_excluded(log: &GroupLog) -> io::Result<()> {
     durable(|done| log.put_meta(EXCLUDED, Bytes::from_static(&[1]), done)).await
+}
+
+/// Durably ends the exclusion of `log`. It first gets the new `epoch`, so that it forms no majority with old logs.
+pub(crate) async fn end_exclusion(log: &GroupLog, epoch: Epoch) -> io::Result<()> {
+    epoch.store(log).await?;
+    durable(|done| log.put_meta(EXCLUDED, Bytes::new(), done)).await
 }
 
 impl Engine {
@@ -303,7 +310,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_of_an_earlier_epoch_is_excluded_permanently() {
+    fn a_log_of_an_earlier_epoch_is_excluded() {
         let epoch = |number, mark| Epoch { number, mark };
         let of = |epoch| RecoveryState { epoch, is_excluded: false };
         let (old, new) = (epoch(0, 0), epoch(1, 7));

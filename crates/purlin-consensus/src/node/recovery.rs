@@ -15,7 +15,7 @@ use super::{
     management::{ManageReply, into_result},
     reopen::ReopenMode,
 };
-use crate::engine::{Engine, Identity, Role};
+use crate::engine::{Engine, Identity, Role, recovery::Epoch};
 
 /// Timeout for checking whether the group still has a quorum, and for querying members' logs.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -60,6 +60,8 @@ impl Recovery {
                 format!("group {group} was recovered elsewhere, without the log of {node}"),
                 format!("that log ends at {last} and is discarded entirely"),
                 format!("{node} is then not a member until it is added again"),
+                "if the recovered logs are lost too, keep this one: `purlin recover` continues from it"
+                    .to_owned(),
             ];
         }
         let committed = self.committed.unwrap_or(0);
@@ -147,16 +149,35 @@ impl Raft {
     /// # Guarantees
     /// Every entry in this log is kept. Entries committed without this node are lost, and
     /// [`Recovery::findings`] reports them as far as they are known. An excluded member stops
-    /// permanently when it contacts a member that knows of the recovery.
+    /// when it contacts a member that knows of the recovery.
     ///
     /// # Cancel safety
     /// If the future is dropped, the outcome is unknown. Call again.
     #[purlin_macros::compiled_once]
     pub async fn recover(&self, name: &str, yes_lose: bool) -> Result<Recovery, ManageError> {
+        let engine = self.engine(name)?;
+        if engine.is_excluded() {
+            return self.discard_excluded_log(name, &engine, yes_lose).await;
+        }
         self.recover_without(name, yes_lose, &BTreeSet::new()).await
     }
 
-    /// As [`Raft::recover`]. `RecoveryPart::Continue` explains `damaged`.
+    /// Recovers group `name` from this node's excluded log, unless a node with a log of a later epoch replies.
+    #[purlin_macros::compiled_once]
+    pub(super) async fn recover_from_excluded(&self, name: &str) -> Result<(), ManageError> {
+        let engine = self.engine(name)?;
+        let reported = self.identify_all(&engine, &engine.status().voters, PROBE_TIMEOUT).await;
+        let is_later = |it: Identity| !it.is_blank && it.epoch > engine.epoch();
+        if let Some((node, _)) = reported.iter().find(|(_, it)| it.is_some_and(is_later)) {
+            return Err(ManageError::Refused(format!("{node} has a later log of group {name}")));
+        }
+        let resume = ReopenMode::Resume(self.next_epoch(name, &engine).0);
+        let resumed = self.reopen(engine.group(), resume).await;
+        resumed.map_err(|error| ManageError::Refused(error.to_string()))?;
+        self.recover_without(name, true, &BTreeSet::new()).await.map(drop)
+    }
+
+    /// As [`Raft::recover`], for a log that is not excluded. `RecoveryPart::Continue` explains `damaged`.
     #[purlin_macros::compiled_once]
     pub(super) async fn recover_without(
         &self,
@@ -165,10 +186,10 @@ impl Raft {
         damaged: &BTreeSet<NodeName>,
     ) -> Result<Recovery, ManageError> {
         let engine = self.engine(name)?;
-        if engine.is_excluded() {
-            return self.discard_excluded_log(name, &engine, yes_lose).await;
-        }
         let refused = |why: String| Err(ManageError::Refused(why));
+        if engine.is_excluded() {
+            return refused(format!("group {name} was recovered elsewhere meanwhile"));
+        }
         let group_state = self.group_state(name)?;
         if damaged.is_empty()
             && !group_state.is_replaced(&engine)
@@ -188,10 +209,7 @@ impl Raft {
         self.found_history_before_recovery(name, &engine);
         group_state.forget_session();
         group_state.end_exemption();
-        let recorded = self.0.registrar.get().map_or(0, |it| it.recorded_epoch(name));
-        let node = Fnv1a::hash(self.0.me.as_str().as_bytes());
-        let at_us = self.recovery_time(node);
-        let epoch = engine.epoch().next(recorded, at_us, node);
+        let (epoch, at_us) = self.next_epoch(name, &engine);
         let machine = engine.applied().status().0;
         let requests =
             self.0.registrar.get().map(|it| it.after_recovery(name, machine, epoch.number, at_us));
@@ -218,14 +236,18 @@ impl Raft {
         Ok(recovery)
     }
 
-    /// Returns the Unix time of the present recovery in microseconds. It is that of the announcement, so that two
-    /// recoveries have the same order in all groups. The hash `node` separates those of one millisecond.
-    fn recovery_time(&self, node: u64) -> u64 {
+    /// Returns the epoch of the present recovery, and its Unix time in microseconds. That is the time of the
+    /// announcement, so that two recoveries have the same order in all groups. A hash of this node's name separates
+    /// those of one millisecond.
+    fn next_epoch(&self, name: &str, engine: &Engine) -> (Epoch, u64) {
+        let recorded = self.0.registrar.get().map_or(0, |it| it.recorded_epoch(name));
+        let node = Fnv1a::hash(self.0.me.as_str().as_bytes());
         let at_ms = match self.last_recovery().load(Ordering::Relaxed) {
             0 => self.0.clock.wall().as_millis(),
             announced => announced,
         };
-        at_ms.saturating_mul(1_000).saturating_add(node % 1_000)
+        let at_us = at_ms.saturating_mul(1_000).saturating_add(node % 1_000);
+        (engine.epoch().next(recorded, at_us, node), at_us)
     }
 
     /// Discards this node's log of group `name` if `recovered_on` has recovered the group without it.

@@ -161,6 +161,8 @@ pub enum RecoveryPart {
     Continue(BTreeSet<NodeName>),
     /// Discards its excluded log, because this other node has recovered the group.
     Discard(NodeName),
+    /// Continues from its excluded log, because the logs of the recovery that has excluded it are lost.
+    Resume,
 }
 
 /// What a group's leader says about this node.
@@ -427,6 +429,7 @@ impl Raft {
             steps.push(async move {
                 match part {
                     RecoveryPart::Discard(node) => self.discard_if_excluded(name, node).await,
+                    RecoveryPart::Resume => self.recover_from_excluded(name).await,
                     RecoveryPart::Continue(damaged) => {
                         if self.is_unusable(group_id(name)) {
                             let discarded = self.reopen(group_id(name), ReopenMode::Discard).await;

@@ -81,6 +81,13 @@ async fn steps_of(context: &Context, catalogue: &Catalogue, survey: &Survey) -> 
         (survey.recovery(), context.host().service::<ShardsCapability>().shards());
     // A shard is judged only once `main` works, which must say whether a store has it.
     let main_works = steps.iter().all(|step| step.group != MAIN || step.remedy.only_discards());
+    for step in steps.iter_mut().filter(|it| it.resumes) {
+        let is_shard = catalogue.owner(&step.group) == Some(GroupMembers::Balancer);
+        if is_shard && main_works && !shards.has_group(&step.group).await {
+            (step.remedy, step.resumes) = (Remedy::Abandon, false);
+            step.discarding.clear();
+        }
+    }
     for step in steps
         .iter_mut()
         .filter(|it| matches!(it.remedy, Remedy::Empty(_) | Remedy::Abandon | Remedy::Unused))

@@ -31,6 +31,8 @@ pub struct Step {
     pub damaged: BTreeSet<NodeName>,
     /// Whether the chosen copy is damaged, because no voter has an intact one.
     pub keeps_damage: bool,
+    /// Whether an earlier recovery has excluded the chosen copy, and its own logs are lost.
+    pub resumes: bool,
 }
 
 /// Where a group continues.
@@ -75,9 +77,9 @@ fn recoveries(steps: &[&Step]) -> BTreeMap<NodeName, RecoveryParts> {
         if let Some(node) = step.remedy.new_voter() {
             let mut damaged = step.damaged.clone();
             damaged.extend(step.keeps_damage.then(|| node.clone()));
-            all.entry(node.clone())
-                .or_default()
-                .push((step.group.clone(), RecoveryPart::Continue(damaged)));
+            let part =
+                if step.resumes { RecoveryPart::Resume } else { RecoveryPart::Continue(damaged) };
+            all.entry(node.clone()).or_default().push((step.group.clone(), part));
         }
     }
     all
@@ -177,7 +179,11 @@ impl Survey {
         let unopened = replicas.iter().find(|(node, it)| {
             !it.is_open && (is_recorded(node, it) || (it.is_damaged && kept.is_none()))
         });
-        let remedy = match (kept, unopened) {
+        let excluded = replicas.iter().filter(|(_, it)| it.is_excluded && it.last.is_some());
+        let excluded = excluded
+            .max_by_key(|(_, it)| (it.epoch, it.recovery_mark, !it.is_damaged, it.last))
+            .map(|(node, it)| (*node, *it));
+        let remedy = match (kept.or(excluded), unopened) {
             (Some((node, it)), _)
                 if can_elect && it.leads && replicas.values().any(|it| it.is_excluded) =>
             {
@@ -207,7 +213,16 @@ impl Survey {
             .map(|(node, _)| (*node).clone());
         let (discarding, voters) =
             (discarding.collect(), sets.last()?.iter().map(|(node, _)| (*node).clone()).collect());
-        Some(Step { group: group.to_owned(), remedy, voters, discarding, damaged, keeps_damage })
+        let resumes = kept.is_none() && matches!(remedy, Remedy::Copy(..));
+        Some(Step {
+            group: group.to_owned(),
+            remedy,
+            voters,
+            discarding,
+            damaged,
+            keeps_damage,
+            resumes,
+        })
     }
 }
 

@@ -130,6 +130,28 @@ fn the_later_of_two_independent_recoveries_stops_the_logs_of_the_earlier() {
 }
 
 #[test]
+fn a_recovery_continues_from_stopped_logs_once_the_recovered_one_is_lost() {
+    for (restarts, is_replaced) in [(false, false), (true, false), (false, true)] {
+        let mut world = recovered_on_c();
+        world.restart("a").unwrap().restart("b").unwrap().run_for(secs(10)).unwrap().crash("c");
+        if restarts {
+            world.crash("a").crash("b").restart("a").unwrap().restart("b").unwrap();
+        }
+        if is_replaced {
+            world.lose_disk("c").restart("c").unwrap();
+        }
+        world.run_for(secs(10)).unwrap().on("b", recover).unwrap();
+        let has_data = async |node: Node| {
+            let table = node.tables().create(&Definition::new("t", ["id"])).await.unwrap();
+            table.info().await.unwrap().rows == 1 && put_in_shard(node).await
+        };
+        assert!(world.run_for(secs(30)).unwrap().on("a", has_data).unwrap());
+        world.crash("a").crash("b").restart("a").unwrap().restart("b").unwrap();
+        assert!(world.run_for(secs(10)).unwrap().on("b", has_data).unwrap());
+    }
+}
+
+#[test]
 fn of_two_recoveries_in_one_second_one_stops_all_its_logs() {
     for gap in [0, 1, 300] {
         let mut world = with_spares(&[]);

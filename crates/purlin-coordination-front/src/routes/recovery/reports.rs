@@ -152,6 +152,9 @@ fn describe<'a>(step: &'a Step, survey: &Survey) -> (&'static str, Option<&'a No
             let mut text = format!(
                 "continues from entry {last} on {node}; later writes that only {gone} had are lost"
             );
+            if step.resumes {
+                text += "; an earlier recovery has stopped this log, so it lacks ALL writes since that recovery";
+            }
             for other in &step.damaged {
                 let last = survey.replicas[other][&step.group].last;
                 let last = last.map_or_else(
