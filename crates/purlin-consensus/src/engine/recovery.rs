@@ -138,9 +138,8 @@ pub(crate) async fn mark_excluded(log: &GroupLog) -> io::Result<()> {
     durable(|done| log.put_meta(EXCLUDED, Bytes::from_static(&[1]), done)).await
 }
 
-/// Durably ends the exclusion of `log`. It first gets the new `epoch`, so that it forms no majority with old logs.
-pub(crate) async fn end_exclusion(log: &GroupLog, epoch: Epoch) -> io::Result<()> {
-    epoch.store(log).await?;
+/// Durably ends the exclusion of `log`. Its group runs when it is next opened.
+pub(crate) async fn end_exclusion(log: &GroupLog) -> io::Result<()> {
     durable(|done| log.put_meta(EXCLUDED, Bytes::new(), done)).await
 }
 
@@ -247,6 +246,11 @@ impl Engine {
         }
     }
 
+    /// Forgets that a lost leader has reported this log as no member.
+    pub(crate) fn forget_removal(&self) {
+        self.0.is_removed.store(false, Ordering::Relaxed);
+    }
+
     /// Makes this member the only member and keeps its log. The `requests` are
     /// applied before any later command or read.
     pub(crate) async fn recover(
@@ -264,8 +268,7 @@ impl Engine {
         })?;
         drop(log);
         inner.recovery_state.lock().epoch = epoch;
-        // The lost leader may have reported that this log is no member.
-        inner.is_removed.store(false, Ordering::Relaxed);
+        self.forget_removal();
         let (term, last) = {
             let metrics = inner.raft.metrics();
             let term = metrics.borrow_watched().vote.leader_id.term;

@@ -171,10 +171,13 @@ impl Raft {
         if let Some((node, _)) = reported.iter().find(|(_, it)| it.is_some_and(is_later)) {
             return Err(ManageError::Refused(format!("{node} has a later log of group {name}")));
         }
-        let resume = ReopenMode::Resume(self.next_epoch(name, &engine).0);
-        let resumed = self.reopen(engine.group(), resume).await;
-        resumed.map_err(|error| ManageError::Refused(error.to_string()))?;
-        self.recover_without(name, true, &BTreeSet::new()).await.map(drop)
+        // The log stays excluded until it has the new members and the raised tokens.
+        self.append_recovery(name, &engine).await?;
+        let resumed = self.reopen(engine.group(), ReopenMode::Resume).await;
+        resumed.map_err(|_not_reopened| ManageError::Unknown(name.to_owned()))?;
+        self.lead_recovered(name, &self.engine(name)?).await?;
+        tracing::warn!(group = name, "the group was recovered manually from an excluded log");
+        Ok(())
     }
 
     /// As [`Raft::recover`], for a log that is not excluded. `RecoveryPart::Continue` explains `damaged`.
@@ -201,15 +204,27 @@ impl Raft {
         if !yes_lose {
             return Ok(recovery);
         }
+        self.append_recovery(name, &engine).await?;
+        self.lead_recovered(name, &engine).await?;
+        tracing::warn!(group = name, findings = ?recovery.findings(), "the group was recovered manually");
+        recovery.is_done = true;
+        Ok(recovery)
+    }
+
+    /// Gives the log of `engine` a new epoch, and makes it the only member.
+    async fn append_recovery(&self, name: &str, engine: &Engine) -> Result<(), ManageError> {
+        let group_state = self.group_state(name)?;
         if let Some(registrar) = self.0.registrar.get()
             && let Some(why) = registrar.before_recovery(name).await
         {
-            return refused(why);
+            return Err(ManageError::Refused(why));
         }
-        self.found_history_before_recovery(name, &engine);
+        self.found_history_before_recovery(name, engine);
         group_state.forget_session();
         group_state.end_exemption();
-        let (epoch, at_us) = self.next_epoch(name, &engine);
+        // The registrar reads the local state, which only a member serves.
+        engine.forget_removal();
+        let (epoch, at_us) = self.next_epoch(name, engine);
         let machine = engine.applied().status().0;
         let requests =
             self.0.registrar.get().map(|it| it.after_recovery(name, machine, epoch.number, at_us));
@@ -217,6 +232,10 @@ impl Raft {
         if let Err(error) = engine.recover(epoch, &requests).await {
             into_result(name, ManageReply::from(error))?;
         }
+        Ok(())
+    }
+
+    async fn lead_recovered(&self, name: &str, engine: &Engine) -> Result<(), ManageError> {
         let leads = async {
             loop {
                 match engine.status().role {
@@ -228,12 +247,8 @@ impl Raft {
                 tokio::time::sleep(self.0.config.timing.heartbeat).await;
             }
         };
-        if tokio::time::timeout(LEAD_TIMEOUT, leads).await.is_err() {
-            return Err(ManageError::Unknown(name.to_owned()));
-        }
-        tracing::warn!(group = name, findings = ?recovery.findings(), "the group was recovered manually");
-        recovery.is_done = true;
-        Ok(recovery)
+        let leads = tokio::time::timeout(LEAD_TIMEOUT, leads).await;
+        leads.map_err(|_late| ManageError::Unknown(name.to_owned()))
     }
 
     /// Returns the epoch of the present recovery, and its Unix time in microseconds. That is the time of the

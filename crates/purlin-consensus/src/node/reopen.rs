@@ -13,10 +13,7 @@ use purlin_store::{SharedLog, shared::GroupId};
 use tokio::task::AbortHandle;
 
 use super::{GroupError, Inner, Opening, Raft, ending};
-use crate::engine::{
-    Engine, durable, identity,
-    recovery::{self, Epoch},
-};
+use crate::engine::{Engine, durable, identity, recovery};
 
 /// Initial and maximum delay between checks for free space and attempts to reopen.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
@@ -90,8 +87,8 @@ pub(super) enum ReopenMode {
     RenumberIntact,
     /// Undo `RenumberIntact`.
     RestoreNumber,
-    /// Give an excluded log this epoch, and let it run again.
-    Resume(Epoch),
+    /// End the exclusion of a log that has been recovered.
+    Resume,
     /// Delete the log's contents and the snapshots.
     Discard,
 }
@@ -135,7 +132,7 @@ impl Raft {
                 Some(former) => identity::renumber(&entries(), former).await,
                 None => Ok(()),
             },
-            ReopenMode::Resume(epoch) => recovery::end_exclusion(&entries(), epoch).await,
+            ReopenMode::Resume => recovery::end_exclusion(&entries()).await,
             ReopenMode::Discard => self.discard_log(&log, id).await,
         };
         prepared.map_err(|error| GroupError::Io { group: group_state.name.clone(), error })?;

@@ -152,6 +152,24 @@ fn a_recovery_continues_from_stopped_logs_once_the_recovered_one_is_lost() {
 }
 
 #[test]
+fn a_recovery_from_the_stopped_log_of_a_sole_voter_raises_its_numbers() {
+    let mut world = cluster(|node| node);
+    let next = async |node: Node| {
+        let number = node.coordinator().unwrap().sequence("ids").next().await.unwrap();
+        (node.kv().unwrap().get("key").await.unwrap().revision, number)
+    };
+    world.on("a", next).unwrap();
+    world.run_for(secs(2)).unwrap().crash("b").crash("c").run_for(secs(10)).unwrap();
+    world.on("a", recover).unwrap();
+    world.crash("a").restart("b").unwrap().run_for(secs(10)).unwrap().on("b", recover).unwrap();
+    let lost = world.on("b", next).unwrap();
+    world.restart("a").unwrap().run_for(secs(10)).unwrap().crash("b").run_for(secs(10)).unwrap();
+    world.on("a", recover).unwrap();
+    let now = world.on("a", next).unwrap();
+    assert!(now.0 > lost.0 && now.1 > lost.1, "{now:?} after {lost:?}");
+}
+
+#[test]
 fn of_two_recoveries_in_one_second_one_stops_all_its_logs() {
     for gap in [0, 1, 300] {
         let mut world = with_spares(&[]);
