@@ -13,8 +13,8 @@
 //! must be permanent.
 //!
 //! Two recoveries may continue from different logs, and not know of each other. So an epoch's number is at least
-//! the Unix time of its recovery in seconds, and its mark is that time in microseconds. The later recovery excludes the
-//! logs of the earlier one.
+//! the Unix time of its recovery in seconds, and its mark starts with that time in microseconds. The later recovery
+//! excludes the logs of the earlier one.
 //!
 //! # Source
 //! Ongaro 2014 §4 (a configuration is in force once it is appended).
@@ -60,6 +60,11 @@ impl Epoch {
         let number = self.number.max(recorded).saturating_add(1).max(seconds);
         // The time is below 2^53.
         Self { number, mark: (at_us << 11) | (node >> 53) }
+    }
+
+    /// Orders epochs by their recoveries. Two recoveries of release 0.1.2 with one number have the same rank.
+    pub(crate) fn rank(self) -> (u32, u64) {
+        (self.number, if self.number < TIMES_FROM { 0 } else { self.mark })
     }
 
     /// Returns the epoch of `log` without opening its group.
@@ -111,10 +116,7 @@ impl RecoveryState {
             _ if self.is_excluded => EpochAction::Refuse,
             std::cmp::Ordering::Equal => EpochAction::Accept,
             _ if is_blank && epoch.number >= self.epoch.number => EpochAction::Adopt,
-            // The marks of 0.1.2 do not show which recovery was the later one.
-            _ if epoch.number == self.epoch.number && epoch.number < TIMES_FROM => {
-                EpochAction::Refuse
-            }
+            _ if epoch.rank() == self.epoch.rank() => EpochAction::Refuse,
             std::cmp::Ordering::Greater => EpochAction::Exclude,
             std::cmp::Ordering::Less => EpochAction::NotifySender,
         }

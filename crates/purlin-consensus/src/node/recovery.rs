@@ -167,7 +167,7 @@ impl Raft {
     pub(super) async fn recover_from_excluded(&self, name: &str) -> Result<(), ManageError> {
         let engine = self.engine(name)?;
         let reported = self.identify_all(&engine, &engine.status().voters, PROBE_TIMEOUT).await;
-        let is_later = |it: Identity| !it.is_blank && it.epoch > engine.epoch();
+        let is_later = |it: Identity| !it.is_blank && it.epoch.rank() > engine.epoch().rank();
         if let Some((node, _)) = reported.iter().find(|(_, it)| it.is_some_and(is_later)) {
             return Err(ManageError::Refused(format!("{node} has a later log of group {name}")));
         }

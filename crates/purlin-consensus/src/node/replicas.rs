@@ -146,6 +146,12 @@ pub struct Replica {
 }
 
 impl Replica {
+    /// Is greater for the log of a later recovery, and equal if the order of two recoveries is not known.
+    #[must_use]
+    pub fn recovery_rank(&self) -> (u32, u64) {
+        recovery::Epoch { number: self.epoch, mark: self.recovery_mark }.rank()
+    }
+
     /// Whether this is a voter's log that is of no use to its group, as on a full disk.
     #[must_use]
     pub fn cannot_vote(&self) -> bool {

@@ -44,7 +44,7 @@ pub(super) fn newest<'a>(
 ) -> Option<(&'a NodeName, &'a Replica)> {
     let usable = replicas.iter().filter(|(_, it)| it.last.is_some() && !it.is_excluded);
     usable
-        .max_by_key(|(_, it)| (it.epoch, it.recovery_mark, it.leads, it.last))
+        .max_by_key(|(_, it)| (it.recovery_rank(), it.leads, it.last))
         .map(|(node, it)| (*node, *it))
 }
 

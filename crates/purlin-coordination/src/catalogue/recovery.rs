@@ -181,7 +181,7 @@ impl Survey {
         });
         let excluded = replicas.iter().filter(|(_, it)| it.is_excluded && it.last.is_some());
         let excluded = excluded
-            .max_by_key(|(_, it)| (it.epoch, it.recovery_mark, !it.is_damaged, it.last))
+            .max_by_key(|(_, it)| (it.recovery_rank(), !it.is_damaged, it.last))
             .map(|(node, it)| (*node, *it));
         let remedy = match (kept.or(excluded), unopened) {
             (Some((node, it)), _)

@@ -222,6 +222,19 @@ fn a_recovery_ranks_by_epoch_then_term_then_index() {
 }
 
 #[test]
+fn the_random_mark_of_release_0_1_2_chooses_no_copy() {
+    for is_excluded in [false, true] {
+        let kept = |epoch| {
+            let long = Replica { epoch, recovery_mark: 1, is_excluded, ..voter(1, 9) };
+            let short = Replica { epoch, recovery_mark: 2, is_excluded, ..voter(4, 5) };
+            survey(vec![(1, long), (4, short)]).recovery().remove(0).remedy
+        };
+        assert_eq!(kept(1), Remedy::Copy(node(1), 9));
+        assert_eq!(kept(1_800_000_000), Remedy::Copy(node(4), 5), "the later recovery");
+    }
+}
+
+#[test]
 fn a_damaged_copy_counts_as_lost_only_beside_an_intact_voter() {
     let damaged = |number| (number, Replica { is_damaged: true, ..voter(number, 9) });
     let remedy = |replicas| survey(replicas).recovery().pop().map(|it| it.remedy);

@@ -148,7 +148,8 @@ fn describe<'a>(step: &'a Step, survey: &Survey) -> (&'static str, Option<&'a No
     let discarding = Vec::from_iter(step.discarding.iter().map(NodeName::as_str)).join(", ");
     match &step.remedy {
         Remedy::Copy(node, last) => {
-            let gone = if gone.is_empty() { "lost files" } else { &gone };
+            let unnamed = if step.resumes { "lost nodes" } else { "lost files" };
+            let gone = if gone.is_empty() { unnamed } else { &gone };
             let mut text = format!(
                 "continues from entry {last} on {node}; later writes that only {gone} had are lost"
             );
