@@ -147,6 +147,8 @@ struct Inner {
     has_refused_main: AtomicBool,
     /// The value for [`ESTABLISHED_KEY`], or 0.
     established_at: AtomicU64,
+    /// When each recent recovery was announced to this node, by the Unix time that identifies it.
+    announced: Mutex<BTreeMap<u64, purlin_core::Instant>>,
     /// Whether `purlin recover` is at work here. Unlike `purlin raft recover`, it lets `main` grow again.
     is_recovering: AtomicBool,
     /// Held meanwhile. Two calls would otherwise both find a group without a majority, and recover it twice.
@@ -212,6 +214,7 @@ impl Catalogue {
             space_refusal: Mutex::default(),
             established_at: AtomicU64::new(0),
             has_refused_main: AtomicBool::new(false),
+            announced: Mutex::default(),
             is_recovering: AtomicBool::new(false),
             recovering: tokio::sync::Mutex::default(),
             is_set_aside: AtomicBool::new(false),

@@ -3,7 +3,7 @@
 //! A node whose copy is ahead writes it back, so that a store finds the shards of a lost re-shard. That must not
 //! replace shards that take writes. So once the reachable nodes have written back, each store with a working shard
 //! is confirmed. Any other store is confirmed before one of its shards is recovered or opened. A shard can also
-//! return with its nodes, so a node that has started since the recovery confirms a store with an open shard itself.
+//! return with its nodes, so a node that has missed the recovery confirms a store with an open shard itself.
 //!
 //! A copy that comes later names shards that no store has. Its node stops their logs, and after a start or a pause
 //! it asks `main` before it uses the copy.
@@ -64,7 +64,7 @@ impl Inner {
             own.restored_over(main, recovery)
         };
         let lost = Vec::from_iter(self.table.borrow().layouts.values().filter_map(lost));
-        let is_late = !lost.is_empty() && self.has_started_since(recovery);
+        let is_late = !lost.is_empty() && !self.catalogue.is_survivor_of(recovery);
         let survey = if is_late { self.survey(main).await } else { Survey::default() };
         for layout in &lost {
             let id = &layout.id;
@@ -98,14 +98,6 @@ impl Inner {
             DataDir::store_if_open(&self.data, RECOVERY_FILE, format!("{recovery}\n")).await;
         }
         Ok(!lost.is_empty())
-    }
-
-    /// Whether this node has started or resumed after the recovery at revision `recovery`, which is its Unix time
-    /// in microseconds.
-    fn has_started_since(&self, recovery: u64) -> bool {
-        let (since, clock) = (self.raft.running_since(), self.rpc.clock());
-        let age = Duration::from_millis(clock.wall().as_millis().saturating_sub(recovery / 1_000));
-        clock.continuous().saturating_since(since) <= age
     }
 
     /// Stops the logs of the shards that only this node's copy has, and deletes their records. A log is kept

@@ -244,6 +244,7 @@ impl Catalogue {
     #[purlin_macros::compiled_once]
     async fn expect_recovery(&self, at: u64) {
         self.0.raft.expect_recovery(at);
+        self.note_announcement(at);
         if self.copy().exists {
             self.save_again().await;
         }

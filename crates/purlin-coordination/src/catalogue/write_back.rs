@@ -16,6 +16,8 @@ const WRITE_BACK: Method<Option<String>, bool> = Method::new(WRITE_BACK_METHOD);
 const ATTEMPTS: u32 = 3;
 const WRITE_WITHIN: Duration = Duration::from_secs(2);
 const REPLY_WITHIN: Duration = Duration::from_secs(3);
+/// A node that has not written back this long after the announcement was cut off meanwhile.
+const SURVIVOR_FOR: Duration = Duration::from_secs(60);
 
 impl Catalogue {
     pub(super) fn serve_write_back(&self) -> Result<(), ServeError> {
@@ -45,6 +47,22 @@ impl Catalogue {
                 return;
             }
         }
+    }
+
+    /// Notes that the recovery with the Unix time `at_ms` was announced to this node.
+    pub(super) fn note_announcement(&self, at_ms: u64) {
+        let (mut announced, now) = (self.0.announced.lock(), self.0.rpc.clock().continuous());
+        announced.retain(|_, when| now.saturating_since(*when) <= SURVIVOR_FOR);
+        announced.entry(at_ms).or_insert(now);
+    }
+
+    /// Whether this node has just taken part in the recovery of `main` at revision `recovery`, which is its Unix
+    /// time in microseconds. Any other node writes back late: it was down, frozen or cut off.
+    #[must_use]
+    pub fn is_survivor_of(&self, recovery: u64) -> bool {
+        let (since, now) = (self.0.raft.running_since(), self.0.rpc.clock().continuous());
+        let announced = self.0.announced.lock().get(&(recovery / 1_000)).copied();
+        announced.is_some_and(|when| since <= when && now.saturating_since(when) <= SURVIVOR_FOR)
     }
 
     async fn write_back_here(&self, group: Option<&str>) -> bool {

@@ -162,7 +162,10 @@ fn a_shard_that_a_survivor_knows_as_replaced_takes_no_write_in_a_recovery() {
 
 /// Returns a cluster in which `a` and `b` have removed `s` while `c`, which has its only replica, is stopped.
 fn removed_without_its_shard() -> World {
-    let mut world = with_spares(&[]);
+    remove_without_its_shard(with_spares(&[]))
+}
+
+fn remove_without_its_shard(mut world: World) -> World {
     let create_on_c = async |node: Node| {
         node.shards().create_with("s", 1, 1).await.unwrap();
         let to = "c".parse().unwrap();
@@ -198,6 +201,21 @@ fn a_lost_removal_does_not_reach_a_shard_that_needed_no_recovery() {
 }
 
 #[test]
+fn a_survivor_writes_a_second_creation_back_although_the_old_shard_is_open() {
+    let mut world = remove_without_its_shard(with_spares(&["d"]));
+    let create_on_d = async |node: Node| {
+        node.shards().create_with("s", 1, 1).await.unwrap();
+        let to = "d".parse().unwrap();
+        node.shards().move_shard((Kind::Keys, "s", 0), None, Some(&to)).await.unwrap();
+        node.shards().open("s").await.unwrap().put("new", "").await.unwrap();
+    };
+    world.run_for(secs(60)).unwrap().on("d", create_on_d).unwrap();
+    lose(world.run_for(secs(5)).unwrap(), &["a", "b"]);
+    world.on("c", recover).unwrap();
+    assert_has(world.run_for(secs(10)).unwrap(), "c", &Mutex::new(vec!["new".to_owned()]));
+}
+
+#[test]
 fn a_recovery_of_only_main_also_confirms_the_working_stores() {
     let mut world = removed_without_its_shard();
     lose(world.run_for(secs(1)).unwrap(), &["a", "b"]);
@@ -210,11 +228,14 @@ fn a_recovery_of_only_main_also_confirms_the_working_stores() {
 
 #[test]
 fn a_lost_removal_does_not_reach_a_store_whose_shard_has_just_returned() {
-    for phase in [0, 750, 1_500, 2_250] {
+    for (phase, is_cut_off) in
+        [0, 750, 1_500, 2_250].into_iter().flat_map(|it| [(it, false), (it, true)])
+    {
         let mut world = with_shard_on_spares();
         world.crash("c").crash("d").crash("e").crash("f");
         world.run_for(secs(5)).unwrap().on("a", remove).unwrap();
-        lose(&mut world, &["a", "b"]);
+        _ = if is_cut_off { world.isolate("a") } else { world.crash("a") };
+        lose(&mut world, &["b"]);
         let recover_main = async |node: Node| node.raft().unwrap().recover("main", true).await;
         world.on("c", recover_main).unwrap().unwrap();
         let keys = keep_writing(&mut world, "c");
@@ -222,7 +243,8 @@ fn a_lost_removal_does_not_reach_a_store_whose_shard_has_just_returned() {
         let written = Arc::clone(&keys);
         let has_written =
             move |_: &World| (!written.lock().is_empty()).then_some(()).ok_or_else(String::new);
-        world.until(("a write", has_written), secs(30)).unwrap().restart("a").unwrap();
+        world.until(("a write", has_written), secs(30)).unwrap();
+        _ = if is_cut_off { world.heal() } else { world.restart("a").unwrap() };
         assert_has(world.run_for(secs(20)).unwrap(), "c", &keys);
     }
 }
