@@ -2,7 +2,8 @@
 //! CRDTs. A page is the id of the federation and a [`Piece`], in CBOR: format 1.
 //!
 //! Other cells have later copies of most of this. So a restore into the same federation brings back only the
-//! exports, and tenants that no longer exist.
+//! exports, and tenants that no longer exist. A global key marks such a tenant until its last page, so that a
+//! repeated restore completes it.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -17,7 +18,10 @@ use purlin_replica::ExportedEntry;
 
 use crate::{
     CellError, Cells, Export, Store,
-    state::keys::{Cursor, PAGE_BYTES, Read, Record},
+    state::{
+        directory::{Assignment, Phase},
+        keys::{Cursor, PAGE_BYTES, Read, Record},
+    },
     wire::{self, Inventory, Place, Request},
 };
 
@@ -29,9 +33,10 @@ const WRITES_AT_ONCE: usize = 64;
 enum Piece {
     #[n(0)]
     Export(#[n(0)] Export),
-    /// A tenant and its standbys. Its keys follow.
+    /// A tenant and its standbys. Its keys follow. The flag says that a piece without records ends them;
+    /// release 0.1.2 has neither.
     #[n(1)]
-    Tenant(#[n(0)] String, #[n(1)] Vec<String>),
+    Tenant(#[n(0)] String, #[n(1)] Vec<String>, #[n(2)] Option<bool>),
     /// Changes of a tenant, or of the global keys. Together they are the state at one moment.
     #[n(2)]
     Keys(#[n(0)] Option<String>, #[n(1)] Vec<Record>),
@@ -93,8 +98,9 @@ impl Part {
         let declared = exports.into_iter().filter(|export| *export != Export::tenants());
         todo.extend(declared.map(|export| Todo::Piece(Piece::Export(export))));
         for (tenant, standbys) in tenants {
-            todo.push_back(Todo::Piece(Piece::Tenant(tenant.clone(), standbys)));
-            todo.push_back(Todo::Keys(Some(tenant), Cursor::default()));
+            todo.push_back(Todo::Piece(Piece::Tenant(tenant.clone(), standbys, Some(true))));
+            todo.push_back(Todo::Keys(Some(tenant.clone()), Cursor::default()));
+            todo.push_back(Todo::Piece(Piece::Keys(Some(tenant), Vec::new())));
         }
         todo.extend((federation != 0).then_some(Todo::Keys(None, Cursor::default())));
         let mut bytes = PAGE_BYTES;
@@ -115,16 +121,24 @@ impl Part {
     async fn restore_piece(&self, federation: u64, piece: Piece) -> Result<(), CellError> {
         match piece {
             Piece::Export(export) => self.cells.export(export).await,
-            Piece::Tenant(tenant, standbys) => {
-                self.restore_tenant(federation, tenant, standbys).await
+            Piece::Tenant(tenant, standbys, has_end) => {
+                let is_restored =
+                    self.begin_tenant(federation, &tenant, standbys, has_end.is_some()).await?;
+                self.restoring.lock().insert(tenant, is_restored);
+                Ok(())
             }
             Piece::Keys(Some(tenant), records) => {
-                let is_restored = self.restoring.lock().get(&tenant) == Some(&true);
-                write_all(
-                    self.cells.tenant(&tenant),
-                    if is_restored { records } else { Vec::new() },
-                )
-                .await
+                let is_restored = self.restoring.lock().get(&tenant).copied();
+                match is_restored {
+                    None => Err(CellError::unavailable(format!(
+                        "this node has restarted during the restore of the tenant {tenant}"
+                    ))),
+                    Some(false) => Ok(()),
+                    Some(true) if records.is_empty() => {
+                        self.cells.global().delete(&unfinished_key(&tenant), None).await.map(drop)
+                    }
+                    Some(true) => write_all(self.cells.tenant(&tenant), records).await,
+                }
             }
             Piece::Keys(None, records) if self.claims(federation).await? => {
                 write_all(self.cells.global(), records).await
@@ -167,32 +181,58 @@ impl Part {
         }
     }
 
-    async fn restore_tenant(
+    /// Creates `tenant` if it is missing. Returns whether its keys are restored.
+    async fn begin_tenant(
         &self,
         federation: u64,
-        tenant: String,
+        tenant: &str,
         mut standbys: Vec<String>,
-    ) -> Result<(), CellError> {
-        let me = self.cells.name().unwrap_or_default();
-        let is_restored = match self.cells.home(&tenant).await {
-            Ok(home) => home.cell == me && self.is_new(federation).await?,
+        has_end: bool,
+    ) -> Result<bool, CellError> {
+        let (me, global) = (self.cells.name().unwrap_or_default(), self.cells.global());
+        let (key, is_new) = (unfinished_key(tenant), self.is_new(federation).await?);
+        // A tenant that is removed and created again has another first epoch.
+        let mark = |home: &Assignment| format!("{federation:x} {}", home.first_epoch.0);
+        let home = match self.cells.assignment(tenant).await {
             Err(CellError::NotFound(_)) => {
                 let known = self.cells.status().await?.cells;
                 standbys.retain(|standby| known.iter().any(|cell| cell.name == *standby));
-                self.cells.place(&tenant, Some(me), Some(&standbys)).await?;
-                true
+                self.cells.place(tenant, Some(me), Some(&standbys)).await?;
+                self.cells.assignment(tenant).await?
             }
             Err(error) => return Err(error),
+            Ok(home) => {
+                let is_restored = home.cell == me
+                    && home.phase() != Some(Phase::Removal)
+                    && (is_new
+                        || global.get(&key).await?.is_some_and(|it| it.value == mark(&home))
+                        || self.is_unwritten(tenant).await?);
+                if !is_restored {
+                    tracing::warn!(
+                        tenant,
+                        "the restore skips a tenant that exists: remove it first to go back to the backup"
+                    );
+                    return Ok(false);
+                }
+                home
+            }
         };
-        if !is_restored {
-            tracing::warn!(
-                tenant,
-                "the restore skips a tenant that exists: remove it first to go back to the backup"
-            );
+        if has_end && !is_new {
+            global.put(&key, mark(&home)).await?;
         }
-        self.restoring.lock().insert(tenant, is_restored);
-        Ok(())
+        Ok(true)
     }
+
+    /// Whether `tenant` has never had a key, as after a restore that was interrupted before its mark.
+    async fn is_unwritten(&self, tenant: &str) -> Result<bool, CellError> {
+        let changes = self.cells.tenant(tenant).read(Read::Changes(Cursor::default())).await?;
+        Ok(changes.next.position == 0)
+    }
+}
+
+/// Returns the global key that exists from the first page of `tenant` to its last.
+fn unfinished_key(tenant: &str) -> String {
+    format!("purlin/restoring/{tenant}")
 }
 
 fn write_all(store: Store, records: Vec<Record>) -> BoxFuture<'static, Result<(), CellError>> {
@@ -233,5 +273,24 @@ impl BackupPart for Part {
             };
             self.restore_piece(federation, piece).await.map_err(convert)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Debug, PartialEq, Encode, Decode)]
+    enum EarlierPiece {
+        #[n(1)]
+        Tenant(#[n(0)] String, #[n(1)] Vec<String>),
+    }
+
+    #[test]
+    fn this_release_and_0_1_2_read_each_others_tenants() {
+        let earlier = EarlierPiece::Tenant("acme".to_owned(), Vec::new());
+        let piece = Piece::Tenant("acme".to_owned(), Vec::new(), Some(true));
+        assert!(matches!(wire::decode(&wire::encode(&earlier)), Ok(Piece::Tenant(_, _, None))));
+        assert_eq!(wire::decode::<EarlierPiece>(&wire::encode(&piece)).unwrap(), earlier);
     }
 }

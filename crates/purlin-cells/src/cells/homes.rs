@@ -198,7 +198,7 @@ impl Cells {
         self.manage(Manage::Remove(tenant.to_owned())).await
     }
 
-    async fn assignment(&self, tenant: &str) -> Result<Assignment, CellError> {
+    pub(crate) async fn assignment(&self, tenant: &str) -> Result<Assignment, CellError> {
         check_tenant(tenant).map_err(CellError::Invalid)?;
         self.request(Request::Home(tenant.to_owned())).await
     }
