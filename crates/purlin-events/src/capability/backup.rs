@@ -174,7 +174,8 @@ async fn write(scope: &Scope, piece: Piece) -> Result<(), EventError> {
                 "scope {} has other events than the backup: restore into a new cluster",
                 scope.name()
             ))),
-            _ => Ok(()),
+            Some(_) => Ok(()),
+            None => delete_unused_keys(scope).await,
         },
         Piece::Records(writes) if writes.first().is_some_and(|it| it.0 == skips::KEY) => {
             let saved =
@@ -203,6 +204,20 @@ async fn write(scope: &Scope, piece: Piece) -> Result<(), EventError> {
             }
             Ok(())
         }
+    }
+}
+
+/// Deletes the keys of the subjects while the scope has no event. A refused append leaves such a key, which would
+/// otherwise take the place of the backup's.
+async fn delete_unused_keys(scope: &Scope) -> Result<(), EventError> {
+    loop {
+        let keys = scope.scan((subjects::PREFIX, ""), RECORDS_PER_PAGE, Freshness::Latest).await?;
+        if keys.is_empty() || !scope.read(Query::all()).limit(1).await?.events.is_empty() {
+            return Ok(());
+        }
+        let mut commit = Commit::default();
+        keys.into_iter().for_each(|it| commit.delete(it.key));
+        scope.commit(&commit).await?;
     }
 }
 

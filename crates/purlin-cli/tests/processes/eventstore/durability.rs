@@ -40,6 +40,18 @@ fn a_restore_brings_back_events_keys_and_subscriptions() {
 }
 
 #[test]
+fn the_key_of_a_refused_append_does_not_hide_restored_events() {
+    let (old, new) = (Cluster::start(1), Cluster::start(1));
+    let (append, file) = ("eventstore append a Named 7 --subject ada", old.sandbox.path("backup"));
+    old.sandbox.expect_exit(0, append);
+    old.sandbox.expect_exit(0, &format!("backup {}", file.display()));
+    new.sandbox.expect_exit(1, &format!("{append} --expect 1"));
+    new.sandbox.expect_exit(0, &format!("restore {} --overwrite", file.display()));
+    let export = |cluster: &Cluster| cluster.sandbox.expect_exit(0, "eventstore export");
+    assert_eq!(export(&new), export(&old));
+}
+
+#[test]
 fn the_events_of_a_stored_backup_are_restored() {
     let cluster = Cluster::start(1);
     let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored/format-3");
