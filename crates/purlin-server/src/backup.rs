@@ -14,7 +14,7 @@ pub(crate) mod import;
 mod jobs;
 #[cfg(feature = "coordination")]
 mod keys;
-pub(crate) mod parts;
+mod parts;
 #[cfg(feature = "programs")]
 mod programs;
 mod reader;
@@ -24,6 +24,13 @@ pub use self::{
     format::{Backup, BackupCounts, BackupSummary, FormatError, RestoreReport, RestoreRequest},
     reader::{BackupPage, BackupReader},
 };
+
+/// Registers the RPC handlers for the backups and restores of other nodes.
+pub(crate) fn register_rpcs(node: &purlin::Node) {
+    parts::register_rpc(node);
+    #[cfg(feature = "work")]
+    jobs::register_rpc(node);
+}
 
 /// Lists the capabilities that have records of their own kind. Each comes with whether this crate has
 /// its feature, and with the number of its records in `counts`.

@@ -123,7 +123,7 @@ impl NodeAdapter {
         links::register_rpc(&self.node);
         processes::register_rpc(&self.node);
         alarms::register_rpc(&self.node);
-        crate::backup::parts::register_rpc(&self.node);
+        crate::backup::register_rpcs(&self.node);
     }
 
     /// Collects the current alarms of the cluster.

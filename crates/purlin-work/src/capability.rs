@@ -247,6 +247,19 @@ impl JobService {
         &self.work
     }
 
+    /// Waits until this node has stored the retention of its settings, and opens the store for that.
+    ///
+    /// The node reads the retention and writes it back whole. A restore must not load its own in between, because
+    /// that records whether the jobs have a history.
+    #[doc(hidden)]
+    pub async fn retention_stored(&self) {
+        if self.work.inner.retention.is_some() || self.work.inner.archive.is_some() {
+            let mut is_stored = self.start().inner.has_stored_retention.subscribe();
+            // Cannot fail, because `self` owns the sender.
+            drop(is_stored.wait_for(|it| *it).await);
+        }
+    }
+
     /// Returns the handle if the service has started. Does not start it.
     #[must_use]
     pub fn if_started(&self) -> Option<&Work> {

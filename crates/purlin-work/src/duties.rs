@@ -165,6 +165,7 @@ async fn send_commands(work: &Work, duties: &Duties) -> Result<(), WorkError> {
 async fn retain(work: &Work, idle: &watch::Sender<bool>) {
     let mut failures = FailureLog::new("apply the retention of jobs");
     while !failures.check(configure(work).await).await {}
+    work.inner.has_stored_retention.send_replace(true);
     let Some(archive) = &work.inner.archive else { return };
     loop {
         idle.send_replace(true);

@@ -137,6 +137,8 @@ pub(crate) struct Inner {
     pub(crate) is_distant: std::sync::OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     /// Changes before a recovery may lose writes of the store.
     pub(crate) recoveries: watch::Sender<u64>,
+    /// Whether the retention of this node's settings is stored.
+    pub(crate) has_stored_retention: watch::Sender<bool>,
     /// The continuous time after which no handler may be polled.
     pub(crate) must_stop_at_ms: AtomicU64,
     pub(crate) stopped: CancellationToken,
@@ -199,6 +201,7 @@ impl Work {
             status: watch::Sender::new(Status::default()),
             is_distant: std::sync::OnceLock::new(),
             recoveries: watch::Sender::new(0),
+            has_stored_retention: watch::Sender::new(false),
             must_stop_at_ms: AtomicU64::new(0),
             stopped: CancellationToken::new(),
             clock,

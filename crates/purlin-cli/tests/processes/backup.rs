@@ -1,8 +1,11 @@
-//! Tests of `purlin restore` with a stored, encrypted backup of format 1.
+//! Tests of `purlin restore`, most with a stored, encrypted backup of format 1.
 
 use std::fs;
 
-use crate::support::{Cluster, Sandbox, code_and_output};
+use crate::{
+    monitoring::request,
+    support::{Cluster, Sandbox, TIMEOUT, code_and_output, wait_until},
+};
 
 const RESTORE: &str = "restore file --passphrase-file passphrase";
 
@@ -124,4 +127,31 @@ fn the_jobs_of_a_stored_backup_are_restored() {
     fs::copy(stored, user.path("file")).unwrap();
     user.expect_exit(0, "restore file --skip-programs");
     assert!(user.expect_exit(0, "jobs show hello:later --output json").contains("1.10"));
+}
+
+/// The fault was a race between the nodes, which most restores lost.
+#[test]
+fn the_retention_of_the_new_nodes_does_not_hide_a_restored_job_history() {
+    let start = |nodes, more: &[&str]| {
+        let mut sandbox = Sandbox::new();
+        let settings = [("PURLIN_WORK__ENDED_IN_MEMORY", "10"), ("PURLIN_WORK__RETENTION", "720h")];
+        sandbox.env.extend(settings.map(|(name, value)| (name, value.to_owned())));
+        fs::write(sandbox.path("work.toml"), "[jobs.charge]\ncommand = [\"true\"]\n").unwrap();
+        Cluster::start_with(sandbox, nodes, more)
+    };
+    let old = start(1, &["--work", "work.toml"]);
+    for number in 0..30 {
+        old.sandbox.wait_for_output(&format!("jobs enqueue charge --unique {number} --wait"), "");
+    }
+    wait_until("a job has moved to the history", TIMEOUT, || {
+        let metrics = request(old.http_port, "GET", "/metrics", "")?;
+        let moved = metrics.lines().find_map(|it| it.strip_prefix("purlin_work_moved_total "))?;
+        (moved != "0").then_some(())
+    });
+    let (new, file) = (start(3, &[]), old.sandbox.path("backup"));
+    old.sandbox.expect_exit(0, &format!("backup {}", file.display()));
+    new.sandbox.expect_exit(0, &format!("restore {}", file.display()));
+    for id in 1..=30 {
+        new.sandbox.expect_exit(0, &format!("jobs show {id}"));
+    }
 }

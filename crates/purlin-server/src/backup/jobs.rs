@@ -1,19 +1,54 @@
 //! Copies and restores jobs and workflows.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use purlin::{
     Node,
     work::{
-        Work, WorkError,
+        Work, WorkCapability, WorkError, WorkStore,
         engine::{Command, Query, QueryResult},
         store::StoreError,
     },
 };
+use purlin_cluster::view::Selector;
+use purlin_net::rpc::Method;
 use purlin_route::Problem;
 use purlin_work_front::work_problem;
+use tokio::time::timeout;
 
 use super::{export::partial_node, format::Record};
+
+/// Replies once the member has stored the retention of its settings.
+const STORE_RETENTION: Method<(), ()> = Method::new("purlin.backup.job-retention");
+const STORE_RETENTION_WITHIN: Duration = Duration::from_secs(15);
+
+/// Registers the RPC handler for the restore of another node.
+pub(super) fn register_rpc(node: &Node) {
+    // The node owns the handler, so capturing the node would create a reference cycle.
+    let host = node.host().downgrade();
+    let served = node.rpc().serve(STORE_RETENTION, move |_, ()| {
+        let host = host.upgrade();
+        async move {
+            if let Some(Ok(jobs)) = host.as_ref().map(|it| it.get::<WorkCapability>()) {
+                timeout(STORE_RETENTION_WITHIN, jobs.retention_stored()).await.ok();
+            }
+            Ok(())
+        }
+    });
+    if let Err(error) = served {
+        tracing::debug!(%error, "the RPC of a restore of jobs is already registered");
+    }
+}
+
+/// Lets the nodes of the store write their retention now. They do that at the first use of the store, and would
+/// otherwise overwrite the backup's record of the job history.
+async fn store_retentions(node: &Node) {
+    let Ok(jobs) = node.host().get::<WorkCapability>() else { return };
+    timeout(STORE_RETENTION_WITHIN, jobs.retention_stored()).await.ok();
+    if jobs.parts().1 == WorkStore::Replicated {
+        node.rpc().multi_call(&Selector::all(), STORE_RETENTION, &(), STORE_RETENTION_WITHIN).await;
+    }
+}
 
 /// Copies the jobs, and removes the job store's group from the `groups` that a backup omits.
 pub(super) async fn read(
@@ -30,6 +65,10 @@ pub(super) async fn read(
 
 /// Loads one page. Returns the jobs that are missing afterwards, each with the reason.
 pub(super) async fn write(node: &Node, page: &[u8]) -> Result<Vec<(String, String)>, Problem> {
+    let is_first = Command::raise_tokens_after_restore(page, 0).is_some();
+    if is_first {
+        store_retentions(node).await;
+    }
     match load_jobs(node.jobs(), page.to_vec()).await.map_err(work_problem)? {
         Some(why) => missing_jobs(node.jobs(), page, why).await.map_err(work_problem),
         None => Ok(Vec::new()),

@@ -29,7 +29,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 const PAGE_WITHIN: Duration = Duration::from_secs(60);
 
 /// Registers the RPC handler that reports this node's parts to other nodes.
-pub(crate) fn register_rpc(node: &Node) {
+pub(super) fn register_rpc(node: &Node) {
     let names = names(node);
     if let Err(error) = node.rpc().serve(PARTS, move |_, ()| std::future::ready(Ok(names.clone())))
     {
