@@ -674,6 +674,7 @@ impl Engine {
         // An error is a task panic, which has already been reported.
         drop(without_logs(self.0.raft.shutdown()).await);
         self.0.rounds.end();
+        self.0.snapshots.close().await;
         if let Some(store) = self.rows() {
             store.close().await;
         }

@@ -57,8 +57,8 @@ pub(crate) struct Snapshots {
     read: Arc<Mutex<Option<StoredSnapshot>>>,
     /// The metadata of the snapshot in the temporary file.
     staged: Arc<Mutex<Option<Bytes>>>,
-    /// One writer at a time.
-    writing: Arc<tokio::sync::Mutex<()>>,
+    /// One writer at a time. Says whether the group has stopped.
+    writing: Arc<tokio::sync::Mutex<bool>>,
 }
 
 impl Snapshots {
@@ -103,8 +103,8 @@ impl Snapshots {
     /// Durably replaces the snapshot with `stored`. Skips the write if it is already current or
     /// staged.
     pub(super) async fn keep(&self, stored: StoredSnapshot) -> io::Result<()> {
-        let _guard = self.writing.lock().await;
-        if self.current_meta.lock().as_ref() == Some(&stored.meta) {
+        let is_closed = self.writing.lock().await;
+        if *is_closed || self.current_meta.lock().as_ref() == Some(&stored.meta) {
             return Ok(());
         }
         let meta = stored.meta.clone();
@@ -130,7 +130,13 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Removes the current, previous and temporary snapshot files, and the files of rows.
+    /// Waits for the snapshot that is being stored, and discards later ones. openraft does not stop its builder,
+    /// whose file could otherwise outlive the log.
+    pub(super) async fn close(&self) {
+        *self.writing.lock().await = true;
+    }
+
+    /// Durably removes the current, previous and temporary snapshot files, and the files of rows.
     pub(crate) async fn forget(&self) -> io::Result<()> {
         let _guard = self.writing.lock().await;
         self.current_meta.lock().take();
@@ -142,7 +148,7 @@ impl Snapshots {
             for extension in [ROWS, ROWS_INCOMING, ROWS_TEMPORARY] {
                 remove_if_present(disk, &path.with_extension(extension))?;
             }
-            Ok(())
+            path.parent().map_or(Ok(()), |dir| disk.sync_dir(dir))
         })
         .await
     }
@@ -351,6 +357,18 @@ mod tests {
             snapshots.keep(StoredSnapshot { meta, bytes }).await.expect("the disk has free space");
         }
         snapshots
+    }
+
+    #[tokio::test]
+    async fn a_removed_snapshot_returns_neither_by_a_late_builder_nor_by_a_power_cut() {
+        let disk = FaultyDisk::new(1);
+        let snapshots = with_snapshots(&disk, &[5]).await;
+        let late = snapshots.newest().await.unwrap().unwrap();
+        snapshots.close().await;
+        snapshots.forget().await.unwrap();
+        snapshots.keep(late).await.unwrap();
+        disk.crash(purlin_store::disk::CrashStyle::Lost);
+        assert_eq!(with_snapshots(&disk, &[]).await.newest().await.unwrap(), None);
     }
 
     fn damage(disk: &FaultyDisk, name: &str, truncate: bool) {

@@ -152,9 +152,13 @@ impl Raft {
     }
 
     /// Deletes this node's log and snapshots of group `id`.
+    ///
+    /// The log goes last, because it has the epoch. A snapshot that a crash left without it would pass for a copy
+    /// from before any recovery. A log without its snapshot is repaired like a damaged one.
     pub(super) async fn drop_log(&self, log: &SharedLog, id: u64) -> io::Result<()> {
+        self.snapshots(id).forget().await?;
         durable(|done| log.remove(GroupId(id), done)).await?;
         self.0.damaged_logs.lock().remove(&id);
-        self.snapshots(id).forget().await
+        Ok(())
     }
 }

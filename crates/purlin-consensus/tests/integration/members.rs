@@ -212,6 +212,27 @@ async fn a_member_that_leaves_with_a_full_disk_does_not_rejoin_when_space_is_fre
     assert_eq!(runs, ["other"]);
 }
 
+/// Without its log, the snapshot would have no epoch, and a recovered group would stop it when the node rejoins.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_leaves_keeps_its_log_as_long_as_its_snapshot() {
+    let (world, disks) = TestCluster::with_faulty_disks().await;
+    let gone = (world.leader().await + 1) % 3;
+    let (raft, sum) = (&world.nodes[gone].raft, world.add(0, 1).await);
+    assert_eq!(world.sum(gone).await, sum);
+    raft.snapshot("main").await.unwrap();
+    let has_log = || !raft.stored_replicas(&["main".to_owned()]).is_empty();
+    disks[gone].fail_removals(u32::MAX);
+    let is_kept = async || match raft.leave("main", TIMEOUT).await {
+        Err(purlin_consensus::node::ManageError::Kept { .. }) => Ok(()),
+        other => Err(other.expect_err("the snapshot cannot be removed")),
+    };
+    until_done("the removal of the snapshot fails", is_kept).await;
+    assert!(has_log());
+    disks[gone].fail_removals(0);
+    until_done("the member has left", || raft.leave("main", TIMEOUT)).await;
+    assert!(!has_log());
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_is_notified_that_its_group_has_ended() {
     let world = TestCluster::of(2, 1).await;
