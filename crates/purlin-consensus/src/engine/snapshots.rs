@@ -367,7 +367,7 @@ mod tests {
         snapshots.close().await;
         snapshots.forget().await.unwrap();
         snapshots.keep(late).await.unwrap();
-        disk.crash(purlin_store::disk::CrashStyle::Lost);
+        disk.crash(disk::CrashStyle::Lost);
         assert_eq!(with_snapshots(&disk, &[]).await.newest().await.unwrap(), None);
     }
 

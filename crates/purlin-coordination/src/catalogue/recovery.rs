@@ -183,9 +183,14 @@ impl Survey {
         let excluded = excluded
             .max_by_key(|(_, it)| (it.recovery_rank(), !it.is_damaged, it.last))
             .map(|(node, it)| (*node, *it));
+        // A log from before the last recovery may not have met a new one yet.
+        let is_old = |it: &Replica| {
+            let is_earlier = |(_, kept): (_, &Replica)| it.recovery_rank() < kept.recovery_rank();
+            it.is_excluded || (it.last.is_some() && kept.is_some_and(is_earlier))
+        };
         let remedy = match (kept.or(excluded), unopened) {
             (Some((node, it)), _)
-                if can_elect && it.leads && replicas.values().any(|it| it.is_excluded) =>
+                if can_elect && it.leads && replicas.values().any(|it| is_old(it)) =>
             {
                 Remedy::Working(node.clone())
             }
@@ -204,7 +209,7 @@ impl Survey {
         let discards = |node: &NodeName, it: &Replica| match &remedy {
             // A log without entries is excluded too, if it has a vote.
             Remedy::Copy(kept, _) | Remedy::Empty(kept) => node != kept && it.is_open,
-            Remedy::Working(_) | Remedy::Unused => it.is_excluded,
+            Remedy::Working(_) | Remedy::Unused => is_old(it),
             Remedy::Abandon | Remedy::Impossible | Remedy::Unopened(_) => false,
         };
         let discarding = replicas

@@ -222,6 +222,14 @@ fn a_recovery_ranks_by_epoch_then_term_then_index() {
 }
 
 #[test]
+fn an_old_log_is_discarded_even_before_it_has_stopped() {
+    let recovered = |it| Replica { epoch: 1, ..it };
+    let logs = vec![(1, recovered(leader(1))), (2, recovered(voter(2, 9))), (4, voter(4, 20))];
+    let step = survey(logs).recovery().remove(0);
+    assert_eq!((step.remedy, step.discarding), (Remedy::Working(node(1)), nodes(&[4])));
+}
+
+#[test]
 fn the_random_mark_of_release_0_1_2_chooses_no_copy() {
     for is_excluded in [false, true] {
         let kept = |epoch| {
