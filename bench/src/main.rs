@@ -12,6 +12,7 @@
 
 mod adder;
 mod arrivals;
+mod backup;
 mod beam;
 mod broadcast;
 mod caches;
@@ -162,6 +163,7 @@ fn cases() -> Vec<Case> {
         broadcast::cases(),
         shards::cases(),
         replacement::cases(),
+        backup::cases(),
         cells::cases(),
         beam::cases(),
         mesh::cases(),
@@ -189,6 +191,7 @@ fn role(name: &str) -> Option<Role> {
         log::ROLES,
         raft::ROLES,
         replacement::ROLES,
+        backup::ROLES,
         job_failover::ROLES,
         job_history::ROLES,
         work::ROLES,

@@ -115,7 +115,7 @@ fn copy(harness: &Harness, megabytes: u32) -> Result<Readings, Failure> {
 }
 
 /// Copies the largest file in `dir`, and returns the megabytes per second.
-fn plain_copy(dir: &Path) -> std::io::Result<f64> {
+pub(crate) fn plain_copy(dir: &Path) -> std::io::Result<f64> {
     let files =
         fs::read_dir(dir)?.flatten().filter_map(|it| Some((it.metadata().ok()?.len(), it.path())));
     let ((_, file), copy) = (files.max().ok_or(std::io::ErrorKind::NotFound)?, dir.join("copy"));

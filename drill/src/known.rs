@@ -29,41 +29,15 @@ impl Known {
 
 const RESTORE: &[Action] = &[Action::Restore];
 const BUSY_BACKUP: (&str, u64) = ("2500:backup:178 153:restore:320", 2);
-const EARLY_BACKUP: (&str, u64) =
-    ("495:backup:726 99:restore:844 135:backup:354 2523:slow-disk:474 109:clock-jump:286", 21);
 const DISKS_WITH_LATE_CLOCK: (&str, u64) = ("0:clock-jump:4 0:replace-all-disks:4", 1);
 
 /// The change that fixes a fault deletes its entry.
 pub const KNOWN: &[Known] = &[
     Known {
-        fault: "A backup reads the jobs before the positions of event triggers",
-        actions: RESTORE,
-        signs: &[(Violation::EventWithoutJob, "")],
-        replay: BUSY_BACKUP,
-    },
-    Known {
-        fault: "A backup reads the events before the tables and the shards",
-        actions: RESTORE,
-        signs: &[(Violation::EffectWithoutEvent, "")],
-        replay: EARLY_BACKUP,
-    },
-    Known {
-        fault: "A backup misses a truncation that runs at the same time",
-        actions: RESTORE,
-        signs: &[(Violation::TornStream, "")],
-        replay: BUSY_BACKUP,
-    },
-    Known {
         fault: "A restore brings back the keys of forgotten subjects, also with `--overwrite`",
         actions: RESTORE,
         signs: &[(Violation::Unforgotten, "")],
         replay: BUSY_BACKUP,
-    },
-    Known {
-        fault: "A cell's backup has only the tenants whose home it is",
-        actions: RESTORE,
-        signs: &[(Violation::LostWrite, "invoices")],
-        replay: ("0:restore:1 300:handover:1", 1),
     },
     Known {
         fault: "A node with an empty disk takes its incarnation from its clock",
@@ -88,11 +62,5 @@ pub const KNOWN: &[Known] = &[
         actions: &[Action::LoseMajority, Action::LoseAndReturn],
         signs: &[(Violation::SinkSkipped, "unknown outcome"), (Violation::FalseAudit, "no hole")],
         replay: ("3187:partition:998 3196:crash:844 2521:lose-and-return:781", 467),
-    },
-    Known {
-        fault: "The node that starts last replaces a subscription's query",
-        actions: &[Action::Deploy],
-        signs: &[(Violation::EventWithoutJob, "")],
-        replay: ("201:deploy:69 1880:roll-back:31", 2),
     },
 ];

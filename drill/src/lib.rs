@@ -52,6 +52,8 @@ pub struct Runner {
     pub has_stale_reads: bool,
     /// A control, only in the simulator: nodes are ready before they have regained their votes.
     pub is_ready_early: bool,
+    /// A control, only in the simulator: a backup reads each Raft group at a moment of its own.
+    pub cuts_independently: bool,
     /// Whether to print each action and command as it happens, and to keep the logs of processes
     /// after a finding.
     pub is_verbose: bool,
@@ -92,7 +94,11 @@ impl Runner {
         let folder = folder.map_err(|it| io::Error::other(format!("cannot use TMPDIR: {it}")))?;
         let (schedule, runner) = (schedule.clone(), self.clone());
         let script = async move |site| drill::run(site, seed, schedule, runner).await;
-        purlin::core::sabotage::select(self.is_ready_early.then_some("ready-before-votes"));
+        let controls = [
+            (self.is_ready_early, "ready-before-votes"),
+            (self.cuts_independently, "cut-groups-independently"),
+        ];
+        purlin::core::sabotage::select(controls.into_iter().find(|it| it.0).map(|it| it.1));
         let ended = match &self.programs {
             Some(programs) => site::processes::run(programs, folder.path(), script)?,
             None => site::simulated::run(seed, folder.path(), script),

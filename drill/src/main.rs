@@ -102,6 +102,9 @@ struct Options {
     /// A control: nodes are ready before they have regained their votes. `replace-all-disks` should then fail
     #[arg(long, requires = "simulate")]
     ready_early: bool,
+    /// A control: a backup reads each Raft group at a moment of its own. `restore` should then fail
+    #[arg(long, requires = "simulate", conflicts_with = "ready_early")]
+    independent_cuts: bool,
     /// Let the known faults fail a run too
     #[arg(long)]
     strict: bool,
@@ -185,7 +188,15 @@ fn sweep(options: &Options) -> io::Result<bool> {
     options.earlier_program.as_deref().map_or(Ok(()), check_shop)?;
     let (has_stale_reads, is_verbose) = (options.stale_reads, options.verbose);
     let (is_ready_early, is_interrupted) = (options.ready_early, watch_signals()?);
-    let runner = Runner { programs, has_stale_reads, is_ready_early, is_verbose, is_interrupted };
+    let cuts_independently = options.independent_cuts;
+    let runner = Runner {
+        programs,
+        has_stale_reads,
+        is_ready_early,
+        cuts_independently,
+        is_verbose,
+        is_interrupted,
+    };
     let actions = choose_actions(options, &runner)?;
     let threads = match options.simulate {
         true => options.threads.map_or_else(thread::available_parallelism, Ok)?.get(),

@@ -228,11 +228,11 @@ impl Drill {
     pub(crate) async fn wait_until_ready(&self) -> Done {
         let check = async || {
             let members = self.running();
+            // A service manager starts a node that has stopped without a fault. The others may need it to become ready.
+            for name in members.iter().filter(|_| self.now() > self.healed_at.get()) {
+                self.site.apply(name, Change::Start(self.plan(name))).await?;
+            }
             for name in &members {
-                // A service manager starts a node that has stopped without a fault.
-                if self.now() > self.healed_at.get() {
-                    self.site.apply(name, Change::Start(self.plan(name))).await?;
-                }
                 self.probe(name).await?;
             }
             self.purlin(members[0], "status").await.map(drop)

@@ -105,6 +105,34 @@ fn a_node_that_is_ready_before_it_votes_is_detected() {
     assert!(is_lost, "{:?}", report.findings);
 }
 
+/// The findings of a restore that has an effect without its cause.
+fn torn_findings(runner: &Runner, seed: u64, schedule: &str) -> Vec<String> {
+    let torn = [
+        Violation::EventWithoutJob,
+        Violation::EffectWithoutEvent,
+        Violation::TornStream,
+        Violation::LostWrite,
+    ];
+    let report = runner.run(seed, &schedule.parse().expect("a valid schedule"));
+    let findings = report.expect("the simulator needs only a folder").findings.into_iter();
+    findings.filter(|it| torn.contains(&it.violation)).map(|it| format!("{it:?}")).collect()
+}
+
+#[test]
+fn a_backup_under_load_is_of_one_moment() {
+    for (seed, schedule) in
+        [(2, "2500:backup:178 153:restore:320"), (1, "0:restore:1 300:handover:1")]
+    {
+        assert_eq!(torn_findings(&Runner::default(), seed, schedule), [""; 0]);
+    }
+}
+
+#[test]
+fn a_backup_that_cuts_each_group_at_another_moment_is_detected() {
+    let control = Runner { cuts_independently: true, ..Runner::default() };
+    assert_ne!(torn_findings(&control, 2, "2500:backup:178 153:restore:320"), [""; 0]);
+}
+
 #[test]
 fn a_seed_gives_the_same_run_twice() {
     let run = || simulate(3, "0:backup:1 100:restart:2");

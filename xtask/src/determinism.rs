@@ -59,6 +59,8 @@ const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
         &[
             "purlin-store/src/log.rs",
             "purlin-store/src/shared/maintenance.rs",
+            // Only with a real disk.
+            "purlin-consensus/src/engine/rows/maintenance.rs",
             // Only for disks that block.
             "purlin-rows/src/queued_file.rs",
             // The span exporter belongs to the process, not to a node.

@@ -196,25 +196,53 @@ class Access(Group):
 
 
 class Backup(Group):
-    def begin_restore(self, body: models.RestoreRequest) -> models.RestoreReport:
+    def begin_restore(self, body: models.RestoreRequest, *, id: str | int | None = None, only: str | None = None, skip: str | None = None) -> models.RestoreReport:
         """Begins a restore. Checks that the cluster can take the backup, then raises the revision and the
         fencing tokens above those of the original cluster. Safe to repeat.
 
         POST /v1/restore
+
+        :param id: Records the restore under this id, which closes its parts. The same id continues it; default: no record
+        :param only: The parts that are restored, with commas between them; default: all
+        :param skip: The parts that are not restored
         """
-        request = Request("POST", "/v1/restore", json=body)
+        request = Request("POST", "/v1/restore", query={"id": id, "only": only, "skip": skip}, json=body)
         return self._client.send(request).json()
 
-    def get(self) -> bytes:
+    def end_restore(self, *, id: str | int | None = None, if_paused: bool | None = None) -> models.RestoreState:
+        """Ends the unfinished or paused restore. Its parts then serve clients and run their background work.
+
+        DELETE /v1/restore/state
+
+        :param id: Ends only the restore with this id
+        :param if_paused: Ends the restore only if it is paused, and so complete
+        """
+        request = Request("DELETE", "/v1/restore/state", query={"id": id, "if_paused": if_paused})
+        return self._client.send(request).json()
+
+    def get(self, *, only: str | None = None, skip: str | None = None, partial: bool | None = None, restore: str | None = None) -> bytes:
         """Streams a backup: keys and sequences at one revision, CRDTs, flags and programs.
 
         The body is a series of frames, each a little-endian 32-bit length and that many bytes. The
         first frame is a `BackupSummary` in JSON. The others are records for `/v1/restore/records`.
 
         GET /v1/backup
+
+        :param only: The parts to include, with commas between them; default: all
+        :param skip: The parts to leave out
+        :param partial: Whether a part that cannot be read is named in a record and left out; by default it fails the backup
+        :param restore: The `id` of the unfinished restore whose parts are read back
         """
-        request = Request("GET", "/v1/backup")
+        request = Request("GET", "/v1/backup", query={"only": only, "skip": skip, "partial": partial, "restore": restore})
         return self._client.send(request).data
+
+    def record_restore(self, body: models.RestoreState) -> models.RestoreState:
+        """Records the progress of the unfinished restore, the parts that remain, or its pause.
+
+        PUT /v1/restore/state
+        """
+        request = Request("PUT", "/v1/restore/state", json=body)
+        return self._client.send(request).json()
 
     def restore_records(self, body: bytes | str, *, sequence_gap: int | None = None, replace: str | None = None) -> models.RestoreReport:
         """Writes a batch of backup records, replacing values of the same name. Call `/v1/restore` first.
@@ -932,21 +960,22 @@ class Eventstore(Group):
         request = Request("POST", f"/v1/eventstore/{segment(scope)}/events", json=body)
         return self._client.send(request).json()
 
-    def change_subscription(self, scope: str, name: str, action: str, *, position: int | None = None) -> models.SubscriptionChange:
+    def change_subscription(self, scope: str, name: str, action: str, *, position: int | None = None, type: str | None = None) -> models.SubscriptionChange:
         """Replays, discards or parks dead letters, moves a subscription, or rebuilds a projection.
 
         `replay` delivers dead letters again, at most 1,000 at once. `discard` deletes them. `park`
         parks the event that blocks each failing lane. `seek` continues after `position`. `rebuild`
-        builds a projection's read model again beside the live one.
+        builds a projection's read model again beside the live one. `retire` stops delivering the events of `type`.
 
         POST /v1/eventstore/{scope}/subscriptions/{name}/{action}
 
         :param scope: The name of the scope
         :param name: The name of the subscription or projection
-        :param action: `replay`, `discard`, `park`, `seek` or `rebuild`
+        :param action: `replay`, `discard`, `park`, `seek`, `rebuild` or `retire`
         :param position: For `replay` and `discard`: only this dead letter. `seek` requires it
+        :param type: `retire` requires it
         """
-        request = Request("POST", f"/v1/eventstore/{segment(scope)}/subscriptions/{segment(name)}/{segment(action)}", query={"position": position})
+        request = Request("POST", f"/v1/eventstore/{segment(scope)}/subscriptions/{segment(name)}/{segment(action)}", query={"position": position, "type": type})
         return self._client.send(request).json()
 
     def claim(self, scope: str, name: str, *, wait_ms: int | None = None, consumer: str | None = None) -> models.ClaimedEvents:
@@ -2842,9 +2871,10 @@ class Tables(Group):
         return self._client.send(request).json()
 
     def create(self, table: str, body: models.TableDefinition) -> models.TableReport:
-        """Creates a table, or adds the indexes that it lacks. Safe to repeat.
+        """Creates a table, or adds the indexes and column types that it lacks. Safe to repeat.
 
-        It removes no index, and does not wait for a long build. The key of a table cannot change.
+        It removes no index, and does not wait for a long build. The key of a table cannot change. A new
+        type is refused if a stored row has another.
 
         PUT /v1/tables/{table}
 
@@ -2882,7 +2912,7 @@ class Tables(Group):
         return self._client.send(request).json()
 
     def info(self, table: str) -> models.TableReport:
-        """Returns a table's key, size and indexes.
+        """Returns a table's key, size, indexes and column types.
 
         GET /v1/tables/{table}
 
@@ -2968,6 +2998,8 @@ class Tables(Group):
         If the refused operation is known, the problem's `field` is `operations[N]`, counted from 0. A
         conflict has the code `version_mismatch`, `duplicate`, `newer_version` or `fenced`.
 
+        Its jobs and events are stored once after the commit. They need the same rights as on their own routes.
+
         POST /v1/tables-txn
 
         :param body: At most 10,000 operations, with 2 MiB of rows
@@ -2994,7 +3026,7 @@ class Tables(Group):
 class Texts(Group):
     def get(self, name: str, *, type: str | None = None) -> str:
         """Returns a text, or 404 if it does not exist. The header `Purlin-Chars` gives its length in
-        characters.
+        characters, and `Purlin-Version` and `ETag` its version.
 
         GET /v1/texts/{name}
 
@@ -3004,7 +3036,7 @@ class Texts(Group):
         request = Request("GET", f"/v1/texts/{segment(name)}", query={"type": type})
         return self._client.send(request).text()
 
-    def put(self, name: str, body: bytes | str, *, type: str | None = None) -> models.TextReport:
+    def put(self, name: str, body: bytes | str, *, type: str | None = None, if_version: str | None = None) -> models.TextReport:
         """Replaces a text with the body, which must be UTF-8 of at most 1 MiB. The common prefix and
         suffix are not rewritten, so concurrent edits in them are kept.
 
@@ -3012,8 +3044,9 @@ class Texts(Group):
 
         :param name: 1 to 1,024 bytes
         :param type: Always `text`
+        :param if_version: Edit only if the text still has this `Purlin-Version`. The header `If-Match` does the same
         """
-        request = Request("PUT", f"/v1/texts/{segment(name)}", query={"type": type}, data=body)
+        request = Request("PUT", f"/v1/texts/{segment(name)}", query={"type": type, "if_version": if_version}, data=body)
         return self._client.send(request).json()
 
     def remove(self, name: str, *, type: str | None = None) -> models.RemovedReport:
@@ -3027,9 +3060,9 @@ class Texts(Group):
         request = Request("DELETE", f"/v1/texts/{segment(name)}", query={"type": type})
         return self._client.send(request).json()
 
-    def splice(self, name: str, body: models.SpliceRequest, *, type: str | None = None) -> models.TextReport:
+    def splice(self, name: str, body: models.SpliceRequest, *, type: str | None = None, if_version: str | None = None) -> models.TextReport:
         """Deletes and inserts characters at one position. The position refers to this node's text when the
-        request arrives, which other edits may have shifted.
+        request arrives, so name the version that you have read.
 
         Not idempotent: when the outcome is `unknown`, read the text before repeating.
 
@@ -3037,8 +3070,9 @@ class Texts(Group):
 
         :param name: 1 to 1,024 bytes
         :param type: Always `text`
+        :param if_version: Edit only if the text still has this `Purlin-Version`. The header `If-Match` does the same
         """
-        request = Request("POST", f"/v1/texts/{segment(name)}", query={"type": type}, json=body)
+        request = Request("POST", f"/v1/texts/{segment(name)}", query={"type": type, "if_version": if_version}, json=body)
         return self._client.send(request).json()
 
 

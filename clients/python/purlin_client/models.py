@@ -61,8 +61,10 @@ class AlarmReport(TypedDict):
     #: `one_way_partition`, `gray_failure`, `clock_offset`, `repeated_elections`, `growing_queue`,
     #: `metastable_overload`, `tokens`, `job_store`, `work_file`, `outbox`, `job_history`,
     #: `event_store`, `event_lag`, `dead_letters`, `damaged_rows`, `table_store`, `table_index`,
+    #: `table_outbox`,
     #: `pipeline_blocked`, `pipeline_halted`, `pipeline_silent`, `pipeline_hole`,
-    #: `pipeline_dead_letters`, `pipeline_unshared`, `chaos_experiment` or `other_history`.
+    #: `pipeline_dead_letters`, `pipeline_unshared`, `chaos_experiment`, `other_history` or
+    #: `restore_unfinished`.
     code: str
     #: The affected node, or `null` for a cluster-wide alarm.
     node: NotRequired[str | None]
@@ -217,9 +219,13 @@ class BackupSummary(TypedDict):
     counts: BackupCounts
     #: An upper bound of the fencing tokens granted before the backup.
     fencing_token: int
+    #: Whether all Raft groups, embedded stores and PostgreSQL were read at one moment.
+    is_cut: NotRequired[bool]
+    #: The parts that a partial backup lacks, each with the reason. The first frame does not have them.
+    missing: NotRequired[Dict[str, str]]
     #: The node that took the backup.
     node: str
-    #: The application's own Raft groups, which a backup does not contain.
+    #: The application's own Raft groups that the backup does not contain.
     omitted_groups: List[str]
     #: The number of keys omitted because they end with a lease.
     omitted_leased_keys: int
@@ -229,6 +235,8 @@ class BackupSummary(TypedDict):
     parts: NotRequired[List[str]]
     #: The revision at which all keys were read.
     revision: int
+    #: The parts to which the backup was limited, as text.
+    selection: NotRequired[str | None]
     #: When the backup was taken, in Unix milliseconds.
     taken_at_ms: int
 
@@ -566,6 +574,8 @@ class CronReport(TypedDict):
     """The cron entries, in order of name."""
     #: The entries.
     cron: List[CronView]
+    #: The entries whose last tick enqueued nothing, because it was a duplicate of the unique job `last_job`.
+    duplicates: NotRequired[List[str]]
 
 
 class CronView(TypedDict):
@@ -3275,6 +3285,9 @@ class RestoreReport(TypedDict):
     #: The values that were refused, the jobs that are missing and the programs that failed to
     #: start, each with the reason.
     failed: Dict[str, str]
+    state: NotRequired[RestoreState | None]
+    #: The members that have not received that record, each with the reason.
+    unaware: NotRequired[List[str]]
 
 
 class RestoreRequest(TypedDict):
@@ -3283,6 +3296,24 @@ class RestoreRequest(TypedDict):
     overwrite: NotRequired[bool]
     #: The first frame of the backup.
     summary: BackupSummary
+
+
+class RestoreState(TypedDict):
+    """An unfinished restore. Until it ends, its parts refuse clients and their background work waits."""
+    #: Whether the background work of all restored parts waits, even of the complete ones.
+    holds_work: bool
+    #: The `id` with which the restore began.
+    id: str
+    #: Whether the parts are complete and serve clients, and only their background work waits.
+    is_paused: bool
+    #: The kinds of parts that had data before. They keep what the backup lacks.
+    merged: List[str]
+    #: The parts that are not complete. Empty for all.
+    only: List[str]
+    #: The number of pages that a repeated restore need not send.
+    pages_done: int
+    #: The parts that are not restored.
+    skip: List[str]
 
 
 class RetireReport(TypedDict):
@@ -3698,7 +3729,7 @@ class StoreReport(TypedDict):
     replicas: int
     #: The shards, by their number.
     shards: List[ShardReport]
-    #: `ready`, `unavailable` if a shard has no leader, `creating`, `resharding` or `removing`.
+    #: `ready`, `unavailable` if a shard has no leader, `creating`, `resharding`, `restoring` or `removing`.
     state: str
 
 
@@ -3739,7 +3770,7 @@ class StoredEvent(TypedDict):
 
 class SubscriptionChange(TypedDict):
     """The result of an operator's action on a subscription."""
-    #: The number of dead letters that were replayed, discarded or parked. 1 for `seek` and `rebuild`.
+    #: The number of dead letters that were replayed, discarded or parked. 1 for the other actions.
     changed: int
 
 
@@ -3840,6 +3871,14 @@ class SwitchRequest(TypedDict):
     on: bool
 
 
+class TableAppend(TypedDict):
+    """The events that a transaction adds to one scope."""
+    #: The events, at least one.
+    events: List[EventInput]
+    #: The name of the scope.
+    scope: str
+
+
 class TableCommit(TypedDict):
     """The result of a transaction."""
     #: The number of puts and deletes.
@@ -3847,11 +3886,13 @@ class TableCommit(TypedDict):
 
 
 class TableDefinition(TypedDict):
-    """The key and indexes of a table. A field may be a path, such as `address.city`."""
+    """The key, indexes and column types of a table. A field may be a path, such as `address.city`."""
     #: The indexes.
     indexes: NotRequired[List[IndexDefinition]]
     #: The fields of the key.
     key: List[str]
+    #: The type of each listed field: `text`, `number` or `boolean`. `any` removes a declared type.
+    types: NotRequired[Dict[str, str]]
 
 
 class TableFence(TypedDict):
@@ -3886,6 +3927,8 @@ class TableReport(TypedDict):
     revision: int
     #: The number of rows.
     rows: int
+    #: The declared type of each field that has one. A list of tables omits them.
+    types: NotRequired[Dict[str, str]]
     #: The version of the rows' schema.
     version: int
 
@@ -3904,6 +3947,10 @@ class TableRow(TypedDict):
 
 class TableTransaction(TypedDict):
     """Operations on the tables of one group."""
+    #: Events that are stored after the commit.
+    append: NotRequired[List[TableAppend]]
+    #: Jobs that are enqueued after the commit, each as the body of `POST /v1/jobs` for one job.
+    enqueue: NotRequired[List[Json]]
     fence: NotRequired[TableFence | None]
     #: The operations, at least one. Each sees the writes of those before it.
     operations: List[RowOperation]

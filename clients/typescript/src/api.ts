@@ -93,8 +93,29 @@ export class Backup extends Group {
    *
    * `POST /v1/restore`
    */
-  async beginRestore(body: models.RestoreRequest): Promise<models.RestoreReport> {
-    return (await this.client.send({ method: "POST", path: `/v1/restore`, json: body })).json();
+  async beginRestore(body: models.RestoreRequest, options: {
+    /** Records the restore under this id, which closes its parts. The same id continues it; default: no record */
+    id?: string | models.Int64;
+    /** The parts that are restored, with commas between them; default: all */
+    only?: string;
+    /** The parts that are not restored */
+    skip?: string;
+  } = {}): Promise<models.RestoreReport> {
+    return (await this.client.send({ method: "POST", path: `/v1/restore`, query: { id: options.id, only: options.only, skip: options.skip }, json: body })).json();
+  }
+
+  /**
+   * Ends the unfinished or paused restore. Its parts then serve clients and run their background work.
+   *
+   * `DELETE /v1/restore/state`
+   */
+  async endRestore(options: {
+    /** Ends only the restore with this id */
+    id?: string | models.Int64;
+    /** Ends the restore only if it is paused, and so complete */
+    if_paused?: boolean;
+  } = {}): Promise<models.RestoreState> {
+    return (await this.client.send({ method: "DELETE", path: `/v1/restore/state`, query: { id: options.id, if_paused: options.if_paused } })).json();
   }
 
   /**
@@ -105,8 +126,26 @@ export class Backup extends Group {
    *
    * `GET /v1/backup`
    */
-  async get(): Promise<Uint8Array> {
-    return (await this.client.send({ method: "GET", path: `/v1/backup` })).data;
+  async get(options: {
+    /** The parts to include, with commas between them; default: all */
+    only?: string;
+    /** The parts to leave out */
+    skip?: string;
+    /** Whether a part that cannot be read is named in a record and left out; by default it fails the backup */
+    partial?: boolean;
+    /** The `id` of the unfinished restore whose parts are read back */
+    restore?: string;
+  } = {}): Promise<Uint8Array> {
+    return (await this.client.send({ method: "GET", path: `/v1/backup`, query: { only: options.only, skip: options.skip, partial: options.partial, restore: options.restore } })).data;
+  }
+
+  /**
+   * Records the progress of the unfinished restore, the parts that remain, or its pause.
+   *
+   * `PUT /v1/restore/state`
+   */
+  async recordRestore(body: models.RestoreState): Promise<models.RestoreState> {
+    return (await this.client.send({ method: "PUT", path: `/v1/restore/state`, json: body })).json();
   }
 
   /**
@@ -939,18 +978,20 @@ export class Eventstore extends Group {
    *
    * `replay` delivers dead letters again, at most 1,000 at once. `discard` deletes them. `park`
    * parks the event that blocks each failing lane. `seek` continues after `position`. `rebuild`
-   * builds a projection's read model again beside the live one.
+   * builds a projection's read model again beside the live one. `retire` stops delivering the events of `type`.
    *
    * `POST /v1/eventstore/{scope}/subscriptions/{name}/{action}`
    * @param scope The name of the scope
    * @param name The name of the subscription or projection
-   * @param action `replay`, `discard`, `park`, `seek` or `rebuild`
+   * @param action `replay`, `discard`, `park`, `seek`, `rebuild` or `retire`
    */
   async changeSubscription(scope: string, name: string, action: string, options: {
     /** For `replay` and `discard`: only this dead letter. `seek` requires it */
     position?: models.Int64;
+    /** `retire` requires it */
+    type?: string;
   } = {}): Promise<models.SubscriptionChange> {
-    return (await this.client.send({ method: "POST", path: `/v1/eventstore/${segment(scope)}/subscriptions/${segment(name)}/${segment(action)}`, query: { position: options.position } })).json();
+    return (await this.client.send({ method: "POST", path: `/v1/eventstore/${segment(scope)}/subscriptions/${segment(name)}/${segment(action)}`, query: { position: options.position, type: options.type } })).json();
   }
 
   /**
@@ -3174,9 +3215,10 @@ export class Tables extends Group {
   }
 
   /**
-   * Creates a table, or adds the indexes that it lacks. Safe to repeat.
+   * Creates a table, or adds the indexes and column types that it lacks. Safe to repeat.
    *
-   * It removes no index, and does not wait for a long build. The key of a table cannot change.
+   * It removes no index, and does not wait for a long build. The key of a table cannot change. A new
+   * type is refused if a stored row has another.
    *
    * `PUT /v1/tables/{table}`
    * @param table `NAME` or `GROUP.NAME`
@@ -3222,7 +3264,7 @@ export class Tables extends Group {
   }
 
   /**
-   * Returns a table's key, size and indexes.
+   * Returns a table's key, size, indexes and column types.
    *
    * `GET /v1/tables/{table}`
    * @param table The name of the table
@@ -3325,6 +3367,8 @@ export class Tables extends Group {
    * If the refused operation is known, the problem's `field` is `operations[N]`, counted from 0. A
    * conflict has the code `version_mismatch`, `duplicate`, `newer_version` or `fenced`.
    *
+   * Its jobs and events are stored once after the commit. They need the same rights as on their own routes.
+   *
    * `POST /v1/tables-txn`
    * @param body At most 10,000 operations, with 2 MiB of rows
    */
@@ -3354,7 +3398,7 @@ export class Tables extends Group {
 export class Texts extends Group {
   /**
    * Returns a text, or 404 if it does not exist. The header `Purlin-Chars` gives its length in
-   * characters.
+   * characters, and `Purlin-Version` and `ETag` its version.
    *
    * `GET /v1/texts/{name}`
    * @param name 1 to 1,024 bytes
@@ -3376,8 +3420,10 @@ export class Texts extends Group {
   async put(name: string, body: Uint8Array | string, options: {
     /** Always `text` */
     type?: string;
+    /** Edit only if the text still has this `Purlin-Version`. The header `If-Match` does the same */
+    if_version?: string;
   } = {}): Promise<models.TextReport> {
-    return (await this.client.send({ method: "PUT", path: `/v1/texts/${segment(name)}`, query: { type: options.type }, data: body })).json();
+    return (await this.client.send({ method: "PUT", path: `/v1/texts/${segment(name)}`, query: { type: options.type, if_version: options.if_version }, data: body })).json();
   }
 
   /**
@@ -3395,7 +3441,7 @@ export class Texts extends Group {
 
   /**
    * Deletes and inserts characters at one position. The position refers to this node's text when the
-   * request arrives, which other edits may have shifted.
+   * request arrives, so name the version that you have read.
    *
    * Not idempotent: when the outcome is `unknown`, read the text before repeating.
    *
@@ -3405,8 +3451,10 @@ export class Texts extends Group {
   async splice(name: string, body: models.SpliceRequest, options: {
     /** Always `text` */
     type?: string;
+    /** Edit only if the text still has this `Purlin-Version`. The header `If-Match` does the same */
+    if_version?: string;
   } = {}): Promise<models.TextReport> {
-    return (await this.client.send({ method: "POST", path: `/v1/texts/${segment(name)}`, query: { type: options.type }, json: body })).json();
+    return (await this.client.send({ method: "POST", path: `/v1/texts/${segment(name)}`, query: { type: options.type, if_version: options.if_version }, json: body })).json();
   }
 }
 

@@ -60,8 +60,10 @@ export interface AlarmReport {
    * `one_way_partition`, `gray_failure`, `clock_offset`, `repeated_elections`, `growing_queue`,
    * `metastable_overload`, `tokens`, `job_store`, `work_file`, `outbox`, `job_history`,
    * `event_store`, `event_lag`, `dead_letters`, `damaged_rows`, `table_store`, `table_index`,
+   * `table_outbox`,
    * `pipeline_blocked`, `pipeline_halted`, `pipeline_silent`, `pipeline_hole`,
-   * `pipeline_dead_letters`, `pipeline_unshared`, `chaos_experiment` or `other_history`.
+   * `pipeline_dead_letters`, `pipeline_unshared`, `chaos_experiment`, `other_history` or
+   * `restore_unfinished`.
    */
   code: string;
   /** The affected node, or `null` for a cluster-wide alarm. */
@@ -224,9 +226,13 @@ export interface BackupSummary {
   counts: BackupCounts;
   /** An upper bound of the fencing tokens granted before the backup. */
   fencing_token: Int64;
+  /** Whether all Raft groups, embedded stores and PostgreSQL were read at one moment. */
+  is_cut?: boolean;
+  /** The parts that a partial backup lacks, each with the reason. The first frame does not have them. */
+  missing?: Record<string, string>;
   /** The node that took the backup. */
   node: string;
-  /** The application's own Raft groups, which a backup does not contain. */
+  /** The application's own Raft groups that the backup does not contain. */
   omitted_groups: Array<string>;
   /** The number of keys omitted because they end with a lease. */
   omitted_leased_keys: Int64;
@@ -236,6 +242,8 @@ export interface BackupSummary {
   parts?: Array<string>;
   /** The revision at which all keys were read. */
   revision: Int64;
+  /** The parts to which the backup was limited, as text. */
+  selection?: string | null;
   /** When the backup was taken, in Unix milliseconds. */
   taken_at_ms: Int64;
 }
@@ -581,6 +589,8 @@ export interface CronChangeReport {
 export interface CronReport {
   /** The entries. */
   cron: Array<CronView>;
+  /** The entries whose last tick enqueued nothing, because it was a duplicate of the unique job `last_job`. */
+  duplicates?: Array<string>;
 }
 
 /** A cron entry. Times are Unix milliseconds. */
@@ -3388,6 +3398,9 @@ export interface RestoreReport {
    * start, each with the reason.
    */
   failed: Record<string, string>;
+  state?: RestoreState | null;
+  /** The members that have not received that record, each with the reason. */
+  unaware?: Array<string>;
 }
 
 /** Body of `POST /v1/restore`. */
@@ -3396,6 +3409,24 @@ export interface RestoreRequest {
   overwrite?: boolean;
   /** The first frame of the backup. */
   summary: BackupSummary;
+}
+
+/** An unfinished restore. Until it ends, its parts refuse clients and their background work waits. */
+export interface RestoreState {
+  /** Whether the background work of all restored parts waits, even of the complete ones. */
+  holds_work: boolean;
+  /** The `id` with which the restore began. */
+  id: string;
+  /** Whether the parts are complete and serve clients, and only their background work waits. */
+  is_paused: boolean;
+  /** The kinds of parts that had data before. They keep what the backup lacks. */
+  merged: Array<string>;
+  /** The parts that are not complete. Empty for all. */
+  only: Array<string>;
+  /** The number of pages that a repeated restore need not send. */
+  pages_done: Int64;
+  /** The parts that are not restored. */
+  skip: Array<string>;
 }
 
 /** Response to `POST /v1/members/{node}/retire`. */
@@ -3829,7 +3860,7 @@ export interface StoreReport {
   replicas: Int64;
   /** The shards, by their number. */
   shards: Array<ShardReport>;
-  /** `ready`, `unavailable` if a shard has no leader, `creating`, `resharding` or `removing`. */
+  /** `ready`, `unavailable` if a shard has no leader, `creating`, `resharding`, `restoring` or `removing`. */
   state: string;
 }
 
@@ -3870,7 +3901,7 @@ export interface StoredEvent {
 
 /** The result of an operator's action on a subscription. */
 export interface SubscriptionChange {
-  /** The number of dead letters that were replayed, discarded or parked. 1 for `seek` and `rebuild`. */
+  /** The number of dead letters that were replayed, discarded or parked. 1 for the other actions. */
   changed: Int64;
 }
 
@@ -3974,18 +4005,28 @@ export interface SwitchRequest {
   on: boolean;
 }
 
+/** The events that a transaction adds to one scope. */
+export interface TableAppend {
+  /** The events, at least one. */
+  events: Array<EventInput>;
+  /** The name of the scope. */
+  scope: string;
+}
+
 /** The result of a transaction. */
 export interface TableCommit {
   /** The number of puts and deletes. */
   written: Int64;
 }
 
-/** The key and indexes of a table. A field may be a path, such as `address.city`. */
+/** The key, indexes and column types of a table. A field may be a path, such as `address.city`. */
 export interface TableDefinition {
   /** The indexes. */
   indexes?: Array<IndexDefinition>;
   /** The fields of the key. */
   key: Array<string>;
+  /** The type of each listed field: `text`, `number` or `boolean`. `any` removes a declared type. */
+  types?: Record<string, string>;
 }
 
 /** The fencing token of a transaction. */
@@ -4020,6 +4061,8 @@ export interface TableReport {
   revision: Int64;
   /** The number of rows. */
   rows: Int64;
+  /** The declared type of each field that has one. A list of tables omits them. */
+  types?: Record<string, string>;
   /** The version of the rows' schema. */
   version: number;
 }
@@ -4038,6 +4081,10 @@ export interface TableRow {
 
 /** Operations on the tables of one group. */
 export interface TableTransaction {
+  /** Events that are stored after the commit. */
+  append?: Array<TableAppend>;
+  /** Jobs that are enqueued after the commit, each as the body of `POST /v1/jobs` for one job. */
+  enqueue?: Array<Json>;
   fence?: TableFence | null;
   /** The operations, at least one. Each sees the writes of those before it. */
   operations: Array<RowOperation>;

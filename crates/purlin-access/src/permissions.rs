@@ -89,9 +89,11 @@ pub enum Service {
     Pipelines,
     /// The keys of tenants, as `TENANT/KEY`.
     Tenants,
+    /// Taking backups. It takes no prefix.
+    Backup,
 }
 
-const SERVICES: [(Service, &str); 21] = [
+const SERVICES: [(Service, &str); 22] = [
     (Service::Topics, "topics"),
     (Service::State, "state"),
     (Service::Ephemeral, "ephemeral"),
@@ -113,6 +115,7 @@ const SERVICES: [(Service, &str); 21] = [
     (Service::Tables, "tables"),
     (Service::Pipelines, "pipelines"),
     (Service::Tenants, "tenants"),
+    (Service::Backup, "backup"),
 ];
 
 impl Service {
@@ -130,7 +133,7 @@ impl Service {
     /// Whether a grant of this service may have a prefix.
     #[must_use]
     pub fn takes_prefix(self) -> bool {
-        !matches!(self, Self::Jobs | Self::Members | Self::Metrics)
+        !matches!(self, Self::Jobs | Self::Members | Self::Metrics | Self::Backup)
     }
 }
 

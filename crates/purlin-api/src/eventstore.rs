@@ -396,7 +396,7 @@ endpoints! {
     ///
     /// `replay` delivers dead letters again, at most 1,000 at once. `discard` deletes them. `park`
     /// parks the event that blocks each failing lane. `seek` continues after `position`. `rebuild`
-    /// builds a projection's read model again beside the live one.
+    /// builds a projection's read model again beside the live one. `retire` stops delivering the events of `type`.
     ChangeSubscription = POST "/v1/eventstore/{scope}/subscriptions/{name}/{action}" {
         id: "eventstore_change_subscription" in "eventstore",
         access: Access::Token(Role::Operate),
@@ -408,12 +408,14 @@ endpoints! {
             scope: Segment,
             /// The name of the subscription or projection
             name: Segment,
-            /// `replay`, `discard`, `park`, `seek` or `rebuild`
+            /// `replay`, `discard`, `park`, `seek`, `rebuild` or `retire`
             action: Segment,
         },
         query: {
             /// For `replay` and `discard`: only this dead letter. `seek` requires it
             position: u64,
+            /// `retire` requires it
+            r#type: String,
         },
         response: 200 Json<SubscriptionChange>,
         errors: [errors::EVENT_WRITE],

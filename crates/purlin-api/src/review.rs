@@ -104,7 +104,10 @@ endpoints! {
     PutDrill = PUT "/v1/review/drills/{kind}" {
         id: "put_drill" in "review",
         access: Access::Token(Role::Operate),
-        grant: GrantRule::Unrestricted,
+        grant: GrantRule::By("kind", |kind| match kind {
+            "backup" => GrantRule::Whole(purlin_endpoint::Service::Backup),
+            _ => GrantRule::Unrestricted,
+        }),
         traffic: Traffic::Critical,
         audit: Audit::Always,
         path: {

@@ -534,7 +534,7 @@ endpoints! {
     }
 
     /// Returns a text, or 404 if it does not exist. The header `Purlin-Chars` gives its length in
-    /// characters.
+    /// characters, and `Purlin-Version` and `ETag` its version.
     GetText = GET "/v1/texts/{name}" {
         id: "text" in "state",
         access: Access::Read,
@@ -568,6 +568,8 @@ endpoints! {
         query: {
             /// Always `text`
             r#type: String,
+            /// Edit only if the text still has this `Purlin-Version`. The header `If-Match` does the same
+            if_version: String,
         },
         body: Data<Text>,
         response: 200 Json<TextReport>,
@@ -575,7 +577,7 @@ endpoints! {
     }
 
     /// Deletes and inserts characters at one position. The position refers to this node's text when the
-    /// request arrives, which other edits may have shifted.
+    /// request arrives, so name the version that you have read.
     ///
     /// Not idempotent: when the outcome is `unknown`, read the text before repeating.
     SpliceText = POST "/v1/texts/{name}" {
@@ -591,6 +593,8 @@ endpoints! {
         query: {
             /// Always `text`
             r#type: String,
+            /// Edit only if the text still has this `Purlin-Version`. The header `If-Match` does the same
+            if_version: String,
         },
         body: Json<SpliceRequest>,
         response: 200 Json<TextReport>,

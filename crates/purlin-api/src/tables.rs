@@ -34,9 +34,10 @@ endpoints! {
         errors: [errors::READ],
     }
 
-    /// Creates a table, or adds the indexes that it lacks. Safe to repeat.
+    /// Creates a table, or adds the indexes and column types that it lacks. Safe to repeat.
     ///
-    /// It removes no index, and does not wait for a long build. The key of a table cannot change.
+    /// It removes no index, and does not wait for a long build. The key of a table cannot change. A new
+    /// type is refused if a stored row has another.
     Create = PUT "/v1/tables/{table}" {
         id: "tables_create" in "tables",
         access: Access::Write(Role::Operate),
@@ -52,7 +53,7 @@ endpoints! {
         errors: [errors::TABLE_WRITE],
     }
 
-    /// Returns a table's key, size and indexes.
+    /// Returns a table's key, size, indexes and column types.
     Info = GET "/v1/tables/{table}" {
         id: "tables_info" in "tables",
         access: Access::Read,
@@ -265,6 +266,8 @@ endpoints! {
     ///
     /// If the refused operation is known, the problem's `field` is `operations[N]`, counted from 0. A
     /// conflict has the code `version_mismatch`, `duplicate`, `newer_version` or `fenced`.
+    ///
+    /// Its jobs and events are stored once after the commit. They need the same rights as on their own routes.
     Transact = POST "/v1/tables-txn" {
         id: "tables_transact" in "tables",
         access: Access::Write(Role::Operate),

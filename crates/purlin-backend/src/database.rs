@@ -4,9 +4,11 @@
 //! So every statement runs in a transaction, every setting is local to it, and no prepared
 //! statement has a name. `LISTEN` is used only without a pooler.
 
+mod snapshot;
+mod timeline;
 mod url;
 
-use std::{fmt, io, time::Duration};
+use std::{fmt, io, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -18,7 +20,11 @@ use sqlx::{
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::url::Target;
-pub use self::url::{DatabaseUrl, postgres_options};
+pub use self::{
+    snapshot::Snapshot,
+    timeline::Timeline,
+    url::{DatabaseUrl, postgres_options},
+};
 use crate::StoreError;
 
 /// The time limit for connecting and for each statement.
@@ -80,12 +86,13 @@ pub struct Database {
     url: Mutex<DatabaseUrl>,
     /// The address of the latest connection, for messages.
     name: Mutex<String>,
+    snapshot: Option<Arc<Snapshot>>,
 }
 
 impl Database {
     pub fn new(url: DatabaseUrl) -> Result<Self, StoreError> {
         let name = Mutex::new(describe(&url.target()?.options));
-        Ok(Self { url: Mutex::new(url), name })
+        Ok(Self { url: Mutex::new(url), name, snapshot: None })
     }
 
     #[purlin_macros::compiled_once]
@@ -109,10 +116,11 @@ impl Database {
         let connected = timeout(target.connect_timeout, Box::pin(target.options.connect())).await;
         let connected = connected.unwrap_or_else(|late| Err(io::Error::from(late).into()));
         let failed = |error| convert(&format!("cannot connect to {self:?}"), &error);
-        let mut connection = Connection(Box::new(connected.map_err(failed)?));
+        let mut connection = Connection(Box::new(connected.map_err(failed)?), None);
         if target.must_be_writable && connection.is_true(IS_READ_ONLY).await? {
             return Err(StoreError::Unavailable(format!("{self:?} is read-only")));
         }
+        connection.1.clone_from(&self.snapshot);
         Ok(connection)
     }
 
@@ -189,7 +197,7 @@ fn describe(options: &PgConnectOptions) -> String {
 /// A connection with a time limit on each statement. Drop it after any error, which also rolls back
 /// its transaction.
 #[derive(Debug)]
-pub struct Connection(Box<PgConnection>);
+pub struct Connection(Box<PgConnection>, Option<Arc<Snapshot>>);
 
 impl Connection {
     /// Runs statements without parameters.
@@ -202,8 +210,7 @@ impl Connection {
     /// its locks. Only numbers and base64 may be formatted into it.
     #[purlin_macros::compiled_once]
     pub async fn transact(&mut self, script: &str) -> sqlx::Result<Vec<PgRow>> {
-        let script =
-            format!("BEGIN ISOLATION LEVEL {READ_COMMITTED}; {LOCAL_SETTINGS}; {script}; COMMIT");
+        let script = format!("{}; {script}; COMMIT", self.beginning(READ_COMMITTED));
         in_time(self.0.fetch_all(AssertSqlSafe(script))).await
     }
 
@@ -217,8 +224,17 @@ impl Connection {
 
     #[purlin_macros::compiled_once]
     pub async fn begin(&mut self, isolation: &'static str) -> sqlx::Result<()> {
-        let script = format!("BEGIN ISOLATION LEVEL {isolation}; {LOCAL_SETTINGS}");
+        let script = self.beginning(isolation);
         in_time(self.0.fetch_all(AssertSqlSafe(script))).await.map(drop)
+    }
+
+    fn beginning(&self, isolation: &str) -> String {
+        match self.1.as_ref().map(|snapshot| &snapshot.id) {
+            None => format!("BEGIN ISOLATION LEVEL {isolation}; {LOCAL_SETTINGS}"),
+            Some(id) => format!(
+                "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET TRANSACTION SNAPSHOT '{id}'; {LOCAL_SETTINGS}"
+            ),
+        }
     }
 
     /// Runs a statement. A transaction must be open, or a pooler could send the statement and its
@@ -259,7 +275,9 @@ impl Connection {
         const FIND: &str = "SELECT format, id FROM purlin_formats WHERE name = $1";
         const ADD: &str = "INSERT INTO purlin_formats VALUES ($1, $2) RETURNING format, id";
         self.begin(READ_COMMITTED).await?;
-        self.run(PREPARE_INSTALL).await?;
+        if self.1.is_none() {
+            self.run(PREPARE_INSTALL).await?;
+        }
         let row = match self.rows(sqlx::query(FIND).bind(table)).await?.pop() {
             Some(row) => row,
             None => {

@@ -187,7 +187,7 @@ fn open(context: &Context, name: &str, wanted: Option<Kind>) -> Result<RawCache,
         (Some(cache), Some(kind)) if cache.kind() == kind => Ok(cache),
         (Some(_), Some(_)) => Err(refused(&CacheError::Differs(name.to_owned()))),
         (None, wanted) => caches
-            .open_raw(name, CacheConfig::new(wanted.unwrap_or(Kind::Partitioned)))
+            .open_for_client(name, CacheConfig::new(wanted.unwrap_or(Kind::Partitioned)))
             .map_err(|error| refused(&error)),
     }
 }

@@ -8,21 +8,26 @@ pub(crate) mod replicated;
 use std::{
     any::Any,
     future::Ready,
-    sync::{Arc, atomic::AtomicBool},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
 };
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use purlin_core::{HlcTimestamp, Instant};
 
 use crate::{
-    config::CacheConfig,
-    entry::{Change, ChangeResult, Entry},
+    config::{CacheConfig, Kind},
+    entry::{Change, ChangeResult, Content, Entry, touched},
     error::CacheError,
     flight::{Flights, StaleFlag},
     invalidation::Invalidation,
     node::Node,
+    registry::{Opener, Registry},
+    removal::Removal,
     stats::{CacheStats, Counts},
     store::Store,
 };
@@ -57,6 +62,11 @@ pub(crate) trait Backend: Any + Send + Sync {
 
     fn put(&self, key: Bytes, entry: Entry) -> Operation<'_, ()>;
 
+    /// Like [`Backend::put`], for an entry whose version is in the past and must be kept.
+    fn put_as_of(&self, key: Bytes, entry: Entry) -> Operation<'_, ()> {
+        self.put(key, entry)
+    }
+
     /// Removes `key`, by default with a tombstone.
     fn remove(&self, key: Bytes) -> Operation<'_, ()> {
         let node = &self.state().node;
@@ -84,6 +94,16 @@ pub(crate) trait Backend: Any + Send + Sync {
 
     /// Applies another node's invalidation.
     fn invalidate(&self, _write: &Invalidation) {}
+
+    /// Drops the entry under `key`, or each entry, if it is below its floor.
+    fn drop_removed(&self, _key: Option<&Bytes>) {}
+}
+
+/// The node on which a removal was made.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    ThisNode,
+    OtherNode,
 }
 
 /// The state of a key when its load began.
@@ -92,7 +112,6 @@ pub(crate) struct LoadStart {
     pub(crate) seen: Option<HlcTimestamp>,
     /// The version on this node.
     pub(crate) local: Option<HlcTimestamp>,
-    pub(crate) began: HlcTimestamp,
     pub(crate) stale: StaleFlag,
 }
 
@@ -103,8 +122,12 @@ pub(crate) struct CacheState {
     pub(crate) config: RwLock<CacheConfig>,
     pub(crate) counts: Arc<Counts>,
     pub(crate) flights: Arc<Flights>,
-    /// Whether local code opened the cache, as opposed to only a request from another node.
-    pub(crate) is_opened_locally: AtomicBool,
+    pub(crate) registry: Weak<Registry>,
+    pub(crate) opener: Mutex<Opener>,
+    /// Whether another node uses this cache with another kind or number of replicas.
+    pub(crate) has_other_layout: AtomicBool,
+    /// The number of tasks that repeat an eviction.
+    pub(crate) repeated_evictions: AtomicUsize,
 }
 
 /// The entry that a conditional change stored, if any, and the result for the caller.
@@ -135,6 +158,61 @@ impl CacheState {
         Invalidation { cache: self.name.clone(), key: key.cloned(), version }
     }
 
+    pub(crate) fn mark_loads_stale(&self, key: Option<&Bytes>) {
+        key.map_or_else(|| self.flights.mark_all_stale(), |key| self.flights.mark_stale(key));
+    }
+
+    /// Returns the version of a removal that covers `entry`, if there is one. None covers a
+    /// tombstone.
+    fn removed_at(&self, key: &[u8], entry: &Entry) -> Option<HlcTimestamp> {
+        let floors = self.node.removals.floors.read();
+        floors.removed_at(&self.name, key, entry.version).filter(|_| entry.held != Content::Removed)
+    }
+
+    /// Implements [`Backend::drop_removed`] for `store`.
+    fn drop_removed(&self, store: &Store, key: Option<&Bytes>) {
+        store.forget_if(key, |key, entry| self.removed_at(key, entry).is_some());
+    }
+
+    /// Records the removal of the values that `entry` replaces, if it is a tombstone or if some of
+    /// their copies are out of its reach.
+    fn record_write(&self, key: &Bytes, entry: &Entry) {
+        // A node distrusts its near entries while it is cut off, and then fetches what it missed.
+        let may_miss_copies = self.has_other_layout.load(Ordering::Relaxed)
+            || (self.node.has_silent_member()
+                && matches!(self.config.read().kind, Kind::Partitioned | Kind::Replicated));
+        if entry.held == Content::Removed || may_miss_copies {
+            self.record_removal(Some(key), entry.version);
+        }
+    }
+
+    /// Removes the values of `key`, or of all keys, whose version is below `before`.
+    pub(crate) fn record_removal(&self, key: Option<&Bytes>, before: HlcTimestamp) {
+        self.record(Removal::new(&self.name, key, before));
+    }
+
+    /// Removes the current values of `key`, or of all keys, without waiting for other nodes.
+    pub(crate) fn record_removal_now(&self, key: Option<&Bytes>) {
+        match self.node.stamp() {
+            Ok(now) => self.record_removal(key, now),
+            Err(error) => tracing::warn!(cache = self.name, %error, "eviction failed"),
+        }
+    }
+
+    /// Applies `removal` on this node and, unless the cache is local, sends it to all others. Call
+    /// it without holding a lock of the registry or of a store.
+    pub(crate) fn record(&self, removal: Removal) {
+        let Some(registry) = self.registry.upgrade() else { return };
+        if self.config.read().kind != Kind::Local {
+            return registry.publish_removal(removal);
+        }
+        self.node.removals.floors.write().raise(&removal);
+        self.mark_loads_stale(removal.key.as_ref());
+        if let Some(cache) = registry.get(&self.name) {
+            cache.drop_removed(removal.key.as_ref());
+        }
+    }
+
     /// Applies `change` to `existing`. Returns the new entry for the store, and a copy of it with
     /// the caller's result. Call it with the key locked, so that versions follow the order of
     /// changes. Otherwise an earlier change could overwrite a later one on other nodes.
@@ -144,12 +222,16 @@ impl CacheState {
         existing: Option<&Entry>,
         now: Instant,
     ) -> (Option<Entry>, Result<Decision, CacheError>) {
-        match self.node.stamp() {
-            Ok(version) => {
-                let (next, result) = change.decide(existing, version, now);
-                (next.clone(), Ok((next, result)))
-            }
-            Err(error) => (None, Err(error)),
-        }
+        let version = match (change, existing) {
+            (Change::Touch { .. }, Some(entry)) => touched(entry.version),
+            _ => match self.node.stamp() {
+                Ok(version) => version,
+                Err(error) => return (None, Err(error)),
+            },
+        };
+        let (next, result) = change.decide(existing, version, now);
+        // Even if there is no value here, a load or another node may have one.
+        let next = next.or_else(|| (*change == Change::Take).then(|| Entry::removed(version, now)));
+        (next.clone(), Ok((next, result)))
     }
 }

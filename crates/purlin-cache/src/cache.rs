@@ -1,6 +1,8 @@
 //! The public cache handles, for typed values and for raw bytes.
 
+mod json;
 mod load;
+mod source_write;
 mod typed;
 
 use std::{
@@ -97,11 +99,11 @@ impl RawCache {
         self.backend.stats()
     }
 
-    fn key(key: &[u8]) -> Result<Bytes, CacheError> {
+    pub(crate) fn key(key: &[u8]) -> Result<Bytes, CacheError> {
         Self::check_key(key).map(Bytes::copy_from_slice)
     }
 
-    fn check_key(key: &[u8]) -> Result<&[u8], CacheError> {
+    pub(crate) fn check_key(key: &[u8]) -> Result<&[u8], CacheError> {
         if key.is_empty() || key.len() > KEY_BYTES_MAX {
             return Err(CacheError::Key(key.len()));
         }
@@ -368,8 +370,10 @@ impl RawCache {
     /// As [`RawCache::put`].
     ///
     /// # Guarantees
-    /// In a replicated or partitioned cache, a load in progress or a healed partition can restore the
-    /// value. Set a TTL.
+    /// No earlier value returns: not through a load in progress, an eviction, a new member or a
+    /// heal. Other nodes stop serving it as soon as they would see a write, and a node that is cut
+    /// off after the heal. If this node has not received a value, the nodes' clocks decide whether
+    /// that value is earlier.
     ///
     /// # Cancel safety
     /// If the future is dropped, the outcome is unknown.
@@ -379,7 +383,8 @@ impl RawCache {
         self.backend.remove(key).await
     }
 
-    /// Removes all entries on all reachable nodes. A local cache is cleared on this node only.
+    /// Removes all entries, with the guarantees of [`RawCache::remove`]. A local cache is cleared on
+    /// this node only.
     ///
     /// # Errors
     /// [`CacheError::Unknown`] when a reachable node did not confirm.
@@ -388,6 +393,8 @@ impl RawCache {
     /// If the future is dropped, the outcome is unknown.
     pub async fn clear(&self) -> Result<(), CacheError> {
         count(&self.state().counts.removes);
+        self.backend.check_open()?;
+        self.state().record_removal(None, self.registry.node.stamp()?);
         self.backend.clear().await
     }
 }

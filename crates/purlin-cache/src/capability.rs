@@ -67,7 +67,7 @@ impl Service for Caches {
     }
 
     async fn alarms(&self, _: &Host) -> Vec<Alarm> {
-        Vec::new()
+        self.current_alarms()
     }
 
     async fn facts(&self, _: &Host, facts: &mut Facts) {

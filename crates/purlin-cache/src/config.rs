@@ -25,8 +25,8 @@ pub enum Kind {
     Replicated,
 }
 
-/// The limits and behaviour of a cache. All nodes should use the same configuration for a given
-/// name.
+/// The limits and behaviour of a cache. Each node uses its own configuration. Outside a deploy, give
+/// a cache the same configuration on all nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CacheConfig {
     /// Where the cache stores its values.

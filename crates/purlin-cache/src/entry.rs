@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 #[allow(deprecated, reason = "re-exports former names")]
 pub use crate::deprecated::{Answer, Held, Life};
 
-/// How long the tombstone of a removed key is kept. It stops a copy in flight or an earlier load
-/// from restoring the old value.
+/// How long the tombstone of a removed key is kept, unless it is evicted. It orders the removal among
+/// the other writes to its key.
 pub const REMOVED_FOR: Duration = Duration::from_secs(300);
 
 /// The contents of an entry.
@@ -174,6 +174,21 @@ pub enum Change {
         /// How long a new value is kept after its TTL, in milliseconds.
         stale_ms: u64,
     },
+}
+
+/// Returns the version of an entry whose TTL was changed. It is later than `version`, but earlier
+/// than any other write or removal after it, because the value is no newer.
+pub(crate) fn touched(version: HlcTimestamp) -> HlcTimestamp {
+    HlcTimestamp::from_bytes(as_number(version).saturating_add(1).to_be_bytes())
+}
+
+/// Whether `version` is `written`, or the result of applying [`touched`] to it.
+pub(crate) fn is_same_value(written: HlcTimestamp, version: HlcTimestamp) -> bool {
+    as_number(version).checked_sub(as_number(written)).is_some_and(|touches| touches < 1 << 32)
+}
+
+fn as_number(version: HlcTimestamp) -> u128 {
+    u128::from_be_bytes(version.to_bytes())
 }
 
 /// Parses a value as a decimal number.

@@ -17,7 +17,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
-use purlin_core::{error::panic_message, watch};
+use purlin_core::{HlcTimestamp, error::panic_message, watch};
 
 use crate::error::LoadError;
 
@@ -38,10 +38,18 @@ pub struct Flights {
 struct Flight {
     result: watch::Receiver<Option<LoadResult>>,
     stale: StaleFlag,
+    /// The version that the key had before the load.
+    seen: Option<HlcTimestamp>,
+}
+
+impl Flight {
+    fn mark_stale(self) {
+        self.stale.0.store(true, Ordering::SeqCst);
+    }
 }
 
 /// A flag that is set if the key is written or removed during its load. The result may then be
-/// stale, so it is returned to the waiters but not cached.
+/// stale, so it is returned to the earlier callers but not cached.
 #[derive(Debug, Clone, Default)]
 pub struct StaleFlag(Arc<AtomicBool>);
 
@@ -82,14 +90,31 @@ impl Flights {
     where
         F: Future<Output = LoadResult> + Send + 'static,
     {
+        self.join_after(key, None, load)
+    }
+
+    /// Like [`Flights::join`], for a caller that has found the version `seen`. A load that began
+    /// with an earlier version is stale, so the caller starts another.
+    pub(crate) fn join_after<F>(
+        self: &Arc<Self>,
+        key: &Bytes,
+        seen: Option<HlcTimestamp>,
+        load: impl FnOnce(StaleFlag) -> F,
+    ) -> LoadHandle
+    where
+        F: Future<Output = LoadResult> + Send + 'static,
+    {
         let mut running = self.running.lock();
-        if let Some(flight) = running.get(key) {
+        if let Some(flight) = running.get(key).filter(|flight| seen <= flight.seen) {
             return LoadHandle { result: flight.result.clone(), is_first: false };
         }
         let (sender, result) = watch::channel(None);
         let stale = StaleFlag::default();
         let load = AssertUnwindSafe(load(stale.clone())).catch_unwind();
-        running.insert(key.clone(), Flight { result: result.clone(), stale });
+        let flight = Flight { result: result.clone(), stale: stale.clone(), seen };
+        if let Some(earlier) = running.insert(key.clone(), flight) {
+            earlier.mark_stale();
+        }
         drop(running);
         let (flights, key) = (Arc::clone(self), key.clone());
         tokio::spawn(async move {
@@ -99,34 +124,40 @@ impl Flights {
             });
             // Unregister before publishing, so that new callers read the cache instead of joining
             // this load.
-            flights.running.lock().remove(&key);
+            flights.unregister(&key, &stale);
             sender.send_replace(Some(outcome));
         });
         LoadHandle { result, is_first: true }
     }
 
-    /// Keeps a load of `key` that is under way from being cached.
+    fn unregister(&self, key: &Bytes, stale: &StaleFlag) {
+        let mut running = self.running.lock();
+        // A stale load is already unregistered, and another load may have taken its key.
+        if !stale.is_stale() {
+            running.remove(key);
+        }
+    }
+
+    /// Keeps a load of `key` that is under way from being cached, and from being joined.
     pub fn mark_stale(&self, key: &[u8]) {
-        if let Some(flight) = self.running.lock().get(key) {
-            flight.stale.0.store(true, Ordering::SeqCst);
+        let mut running = self.running.lock();
+        if let Some(flight) = running.remove(key) {
+            flight.mark_stale();
         }
     }
 
-    /// Keeps all loads under way from being cached.
+    /// Keeps all loads under way from being cached, and from being joined.
     pub fn mark_all_stale(&self) {
-        #[expect(clippy::iter_over_hash_type, reason = "the iteration order has no effect")]
-        for flight in self.running.lock().values() {
-            flight.stale.0.store(true, Ordering::SeqCst);
-        }
+        self.running.lock().drain().for_each(|(_, flight)| flight.mark_stale());
     }
 
-    /// How many loads are under way.
+    /// How many loads are under way and not stale.
     #[must_use]
     pub fn len(&self) -> usize {
         self.running.lock().len()
     }
 
-    /// Whether no load is running.
+    /// Whether no load can be joined.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0

@@ -15,6 +15,9 @@
 //! | with [`CacheConfig::near_bytes_max`] | also the nodes that read it | goes to all owners, which invalidate other copies | as for a near cache |
 //! | [`Kind::Replicated`] | every node | is local, then replicated to all | a round trip; each side of a partition continues independently |
 //!
+//! In all kinds, a removed value does not return through a load in progress, an eviction, a new
+//! member or a heal.
+//!
 //! In reading order:
 //! - [`config`]: [`CacheConfig`]; [`error`]: error types; [`stats`], [`hot_keys`] and [`events`]
 //! - [`cache`]: [`Cache`], typed by serde, and the underlying [`RawCache`]
@@ -23,6 +26,8 @@
 //! - [`entry`], [`store`]: entries, and their storage within the byte budget
 //! - [`flight`]: one load per key at a time
 //! - [`placement`], [`coherence`], [`invalidation`]: the protocol logic, without I/O
+//! - `removal`: keeps removed values from returning; `layouts`: caches whose kind differs between
+//!   nodes
 //! - `backend`: one type per kind; `registry`: the open caches; `node`, `invalidator`: their
 //!   shared services
 //! - `service`, `poll`, `rebalance`: request handlers and background tasks; [`wire`]: messages
@@ -45,11 +50,13 @@ pub mod hot_keys;
 #[doc(hidden)]
 pub mod invalidation;
 mod invalidator;
+mod layouts;
 mod node;
 pub mod placement;
 mod poll;
 mod rebalance;
 mod registry;
+mod removal;
 mod service;
 pub mod stats;
 pub mod store;

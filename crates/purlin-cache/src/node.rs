@@ -2,11 +2,11 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicU64, Ordering},
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
-use purlin_cluster::{Cluster, DownReason, MembersRpc, View};
+use purlin_cluster::{Cluster, DownReason, MembersRpc, State, View, view::Member};
 use purlin_core::{Clock, Hlc, HlcTimestamp, Instant, NodeId, Rng};
 use purlin_net::{CallOptions, rpc::Rejection};
 use purlin_replica::ReplicaSet;
@@ -17,6 +17,7 @@ use crate::{
     invalidation::Invalidation,
     invalidator::{Invalidator, LoggedInvalidation},
     placement::{Host, Placement},
+    removal::replication::Removals,
     wire::{INVALIDATE, InvalidationPush},
 };
 
@@ -31,6 +32,8 @@ pub(crate) struct Node {
     /// The epoch of the view behind `placement`, plus one.
     view_epoch: AtomicU64,
     pub(crate) invalidator: Invalidator,
+    pub(crate) removals: Removals,
+    has_silent_member: AtomicBool,
     /// Notified when the set of members that hold entries changes.
     pub(crate) hosts_changed: Notify,
 }
@@ -40,6 +43,12 @@ pub(crate) struct ClusterServices {
     pub(crate) cluster: Cluster,
     pub(crate) rpc: MembersRpc,
     pub(crate) replica: ReplicaSet,
+}
+
+/// Whether `member` has stopped responding. It may still run on the other side of a partition,
+/// unlike a member whose address refuses connections.
+pub(crate) fn is_silent(member: &Member) -> bool {
+    member.state == State::Down && member.why == Some(DownReason::Silent)
 }
 
 impl Node {
@@ -54,6 +63,8 @@ impl Node {
             placement: RwLock::new(Placement::new(me.name.clone(), clock.now())),
             view_epoch: AtomicU64::new(0),
             invalidator: Invalidator::new(me.incarnation.0),
+            removals: Removals::new(&*clock),
+            has_silent_member: AtomicBool::new(false),
             hosts_changed: Notify::new(),
             rng: Mutex::new(rng),
             me,
@@ -80,6 +91,10 @@ impl Node {
         self.services.as_ref().is_some_and(|services| services.cluster.is_draining())
     }
 
+    pub(crate) fn has_silent_member(&self) -> bool {
+        self.has_silent_member.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn now(&self) -> Instant {
         self.clock.now()
     }
@@ -99,14 +114,11 @@ impl Node {
         let hosts = view.members.iter().filter(|m| m.is_reachable() && !m.meta.draining);
         let hosts = hosts.map(|m| Host { node: m.id.clone(), zone: m.meta.zone.clone() }).collect();
         let is_changed = placement.hosts(hosts, self.now());
-        // A member that stopped responding may still be writing on the other side of a partition. A
-        // member whose address refuses connections has stopped.
-        let writers = view.members.iter().filter(|m| {
-            m.id != *self.me()
-                && (m.is_reachable()
-                    || (m.state == purlin_cluster::State::Down
-                        && m.why == Some(DownReason::Silent)))
-        });
+        self.has_silent_member.store(view.members.iter().any(is_silent), Ordering::Relaxed);
+        let writers = view
+            .members
+            .iter()
+            .filter(|m| m.id != *self.me() && (m.is_reachable() || is_silent(m)));
         self.invalidator.members(writers.map(|m| m.id.clone()), self.now());
         self.view_epoch.store(seen, Ordering::Release);
         drop(placement);

@@ -26,14 +26,14 @@ pub(crate) fn serve(inner: &Arc<Registry>, rpc: &MembersRpc) -> Result<(), Serve
             if registry.node.is_draining() {
                 return Err(Rejection::here("this node is being drained"));
             }
-            registry.open_partitioned(&spec)?.store_entries(entries, condition)
+            registry.open_spec(&spec)?.store_entries(entries, condition)
         });
         std::future::ready(stored)
     })?;
     let registry = upgrade.clone();
     rpc.serve(wire::OFFER, move |_, (spec, offered)| {
         let wanted = registry()
-            .and_then(|registry| Ok(registry.open_partitioned(&spec)?.missing_indexes(&offered)));
+            .and_then(|registry| Ok(registry.open_spec(&spec)?.missing_indexes(&offered)));
         std::future::ready(wanted)
     })?;
     let registry = upgrade.clone();
@@ -42,7 +42,7 @@ pub(crate) fn serve(inner: &Arc<Registry>, rpc: &MembersRpc) -> Result<(), Serve
             if registry.node.is_draining() {
                 return Err(Rejection::here("this node is being drained"));
             }
-            registry.open_partitioned(&spec)
+            registry.open_spec(&spec)
         });
         async move { cache?.handle_change(key, change).await }
     })?;
@@ -88,10 +88,13 @@ impl Registry {
     }
 
     /// Returns the partitioned cache that `spec` names, opening it if necessary.
-    fn open_partitioned(&self, spec: &Spec) -> Result<Arc<Partitioned>, Rejection> {
-        self.open(&spec.name, spec.to_config(), false)
-            .map_err(|error| Rejection::here(error.to_string()))?;
-        self.get_partitioned(spec)
-            .ok_or_else(|| Rejection::here(format!("cache {} is not partitioned here", spec.name)))
+    fn open_spec(&self, spec: &Spec) -> Result<Arc<Partitioned>, Rejection> {
+        if let Some(cache) = self.get_partitioned(spec) {
+            return Ok(cache);
+        }
+        let opened = self.open_partitioned(&spec.name, spec.to_config());
+        let cache = opened.map_err(|error| Rejection::here(error.to_string()))?;
+        cache.record_remote_copies(spec);
+        Ok(cache)
     }
 }

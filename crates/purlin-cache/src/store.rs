@@ -17,6 +17,7 @@ use bytes::Bytes;
 use moka::{Expiry, notification::RemovalCause, ops::compute::Op};
 use parking_lot::RwLock;
 use purlin_core::{Clock, HlcTimestamp, Instant};
+use purlin_ring::key_hash;
 
 use crate::{
     entry::Entry,
@@ -31,6 +32,36 @@ pub const ENTRY_BYTES: usize = 256;
 /// The number of moka eviction runs without progress after which arbitrary entries are evicted.
 const EVICTION_TRIES: u32 = 2;
 
+/// The number of groups of keys for which a store remembers its latest eviction.
+const EVICTION_GROUPS: u64 = 1_024;
+
+/// The latest version that was evicted or has expired, for each group of keys. It shows that a key
+/// may have been written during a load, although its entry is gone.
+struct Evicted(Box<[AtomicU64]>);
+
+impl Evicted {
+    fn new() -> Self {
+        Self((0..EVICTION_GROUPS).map(|_| AtomicU64::new(0)).collect())
+    }
+
+    fn group(&self, key: &[u8]) -> &AtomicU64 {
+        &self.0[usize::try_from(key_hash(key).0 % EVICTION_GROUPS).expect("the group is small")]
+    }
+
+    /// Ignores the counter, because those of two nodes have no order within a millisecond.
+    fn time(version: HlcTimestamp) -> u64 {
+        version.millis().as_millis()
+    }
+
+    fn record(&self, key: &[u8], version: HlcTimestamp) {
+        self.group(key).fetch_max(Self::time(version), Ordering::SeqCst);
+    }
+
+    fn has_since(&self, key: &[u8], version: HlcTimestamp) -> bool {
+        self.group(key).load(Ordering::SeqCst) >= Self::time(version)
+    }
+}
+
 type Entries = moka::sync::Cache<Bytes, Arc<Entry>>;
 
 /// Entries, their budget, and a version up to which everything was cleared.
@@ -41,6 +72,7 @@ pub struct Store {
     bytes: Arc<AtomicU64>,
     counts: Arc<Counts>,
     cleared: RwLock<Option<Cleared>>,
+    evicted: Arc<Evicted>,
 }
 
 impl fmt::Debug for Store {
@@ -93,7 +125,26 @@ impl Expiry<Bytes, Arc<Entry>> for EntryExpiry {
 
 impl Store {
     pub(crate) fn new(bytes_max: u64, clock: Arc<dyn Clock>, counts: Arc<Counts>) -> Self {
+        Self::with_evicted(bytes_max, clock, counts, Arc::new(Evicted::new()))
+    }
+
+    /// Returns a copy of this store with another budget.
+    pub(crate) fn resized(&self, bytes_max: u64) -> Self {
+        let (clock, counts) = (Arc::clone(&self.clock), Arc::clone(&self.counts));
+        let resized = Self::with_evicted(bytes_max, clock, counts, Arc::clone(&self.evicted));
+        *resized.cleared.write() = *self.cleared.read();
+        self.iter().for_each(|(key, entry)| resized.set(key, Entry::clone(&entry)));
+        resized
+    }
+
+    fn with_evicted(
+        bytes_max: u64,
+        clock: Arc<dyn Clock>,
+        counts: Arc<Counts>,
+        evicted: Arc<Evicted>,
+    ) -> Self {
         let bytes = Arc::new(AtomicU64::new(0));
+        let recorded = Arc::clone(&evicted);
         let (held, counted) = (Arc::clone(&bytes), Arc::clone(&counts));
         let entries = Entries::builder()
             .max_capacity(bytes_max)
@@ -101,6 +152,9 @@ impl Store {
             .expire_after(EntryExpiry(Arc::clone(&clock)))
             .eviction_listener(move |key: Arc<Bytes>, entry: Arc<Entry>, cause| {
                 held.fetch_sub(u64::from(weight(&key, &entry)), Ordering::Relaxed);
+                if cause.was_evicted() {
+                    recorded.record(&key, entry.version);
+                }
                 match cause {
                     RemovalCause::Size => {
                         count(&counted.evictions);
@@ -114,7 +168,7 @@ impl Store {
                 }
             })
             .build();
-        Self { entries, clock, bytes_max, bytes, counts, cleared: RwLock::new(None) }
+        Self { entries, clock, bytes_max, bytes, counts, cleared: RwLock::new(None), evicted }
     }
 
     /// Returns the unexpired entry under `key`, which may be stale or a tombstone.
@@ -175,10 +229,11 @@ impl Store {
         if self.cleared.read().is_some_and(|floor| began <= floor.version) {
             return false;
         }
-        self.update(key, |existing| match existing {
+        self.update(key.clone(), |existing| match existing {
             Some(stored) if Some(stored.version) > seen || stored.version >= entry.version => {
                 (None, false)
             }
+            None if self.evicted.has_since(&key, began) => (None, false),
             Some(_) | None => (Some(entry), true),
         })
     }
@@ -219,6 +274,24 @@ impl Store {
             Some(entry) if entry.value().version == version => Op::Remove,
             Some(_) | None => Op::Nop,
         }));
+    }
+
+    /// Removes the entry under `key`, or each entry, if `is_removed` holds for it.
+    pub(crate) fn forget_if(
+        &self,
+        key: Option<&Bytes>,
+        is_removed: impl Fn(&[u8], &Entry) -> bool,
+    ) {
+        let forget = |key: &Bytes| {
+            drop(self.entries.entry_by_ref(key).and_compute_with(|existing| match existing {
+                Some(entry) if is_removed(key, entry.value()) => Op::Remove,
+                Some(_) | None => Op::Nop,
+            }));
+        };
+        match key {
+            Some(key) => forget(key),
+            None => self.entries.iter().for_each(|(key, _)| forget(&key)),
+        }
     }
 
     /// Removes `key` regardless of its version.
@@ -290,6 +363,7 @@ impl Store {
             if self.bytes() <= self.bytes_max {
                 break;
             }
+            self.evicted.record(&key, entry.version);
             self.forget(&key, entry.version);
             count(&self.counts.evictions);
             self.counts.events.emit(|| CacheEvent::Evicted((*key).clone()));

@@ -1,6 +1,6 @@
 //! Cells as a capability of a node. Without `cells.name` it does nothing.
 
-mod backup;
+pub(crate) mod backup;
 
 use std::sync::{Arc, Weak, atomic::AtomicUsize};
 
@@ -126,6 +126,7 @@ impl Capability for CellsCapability {
         shared.keys_max = SHARED_KEYS_MAX;
         let (shared, methods) =
             (ReplicaSets::start_following(host, shared)?, Arc::<Methods>::default());
+        shared.close_during_restores(host, backup::CRDTS);
         let (rpc, mut gateway) = (host.rpc()?.clone(), None);
         let gateways = KnownGateways::new(host, &config);
         serve_invocations(&rpc, gateways.clone(), &methods)?;
@@ -151,6 +152,7 @@ impl Capability for CellsCapability {
         let inner = Inner {
             gateway: gateway.as_ref().map(|(it, _)| Arc::downgrade(it)).unwrap_or_default(),
             preferred: AtomicUsize::new(0),
+            restoring: host.restoring().clone(),
             runtime: tokio::runtime::Handle::current(),
             config,
             gateways,

@@ -1,5 +1,6 @@
 //! The handle through which any node of a cell uses the federation.
 
+mod feed;
 mod homes;
 mod store;
 
@@ -19,11 +20,15 @@ use purlin_cluster::MembersRpc;
 use purlin_core::{NodeName, Outcome, backoff::Backoff};
 use purlin_host::Alarm;
 use purlin_net::{Method, Rejection};
+use purlin_process::shape::portable;
 use purlin_replica::ReplicaSet;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep};
 
-pub use self::store::{Entry, Store};
+pub use self::{
+    feed::{Change, StoreFeed},
+    store::{Entry, Store},
+};
 use crate::{
     Caller, CellError, CellsSection, Export, Route, Status,
     gateway::{Gateway, describe},
@@ -63,6 +68,7 @@ pub(crate) struct Inner {
     pub(crate) gateway: Weak<Gateway>,
     /// The index of the gateway to ask first.
     pub(crate) preferred: AtomicUsize,
+    pub(crate) restoring: purlin_host::restoring::Restoring,
     pub(crate) runtime: tokio::runtime::Handle,
 }
 
@@ -185,7 +191,7 @@ impl Cells {
     {
         let (inner, handler) = (self.inner()?, Arc::new(handler));
         let erased = move |caller, body: &[u8]| {
-            let (request, handler) = (postcard::from_bytes::<Q>(body), Arc::clone(&handler));
+            let (request, handler) = (portable::read::<Q>(body, None), Arc::clone(&handler));
             let run = async move {
                 let request = request.map_err(|why| {
                     CellError::Invalid(format!("the request cannot be decoded: {why}"))
@@ -224,7 +230,7 @@ impl Cells {
     ) -> Result<R, CellError> {
         let call = Request::Call(route, method.name().to_owned(), encode_body(request)?.into());
         let reply: ByteVec = self.request(call).await?;
-        postcard::from_bytes(&reply)
+        portable::read(&reply, None)
             .map_err(|why| CellError::Unknown(format!("the reply cannot be decoded: {why}")))
     }
 
@@ -337,7 +343,11 @@ impl Inner {
     }
 }
 
+/// Adds the names of fields and variants if they fit, because another cell can run another release.
 fn encode_body(value: &impl Serialize) -> Result<Vec<u8>, CellError> {
-    let body = postcard::to_stdvec(value).map_err(|error| CellError::Invalid(error.to_string()))?;
+    let body = match portable::with_names(value) {
+        Ok(body) if body.len() <= BODY_BYTES_MAX => body,
+        _ => postcard::to_stdvec(value).map_err(|error| CellError::Invalid(error.to_string()))?,
+    };
     CellError::check_size("the message's size", body.len(), BODY_BYTES_MAX).map(|()| body)
 }

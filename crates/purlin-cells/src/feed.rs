@@ -40,8 +40,11 @@ use crate::{
 
 /// How long a pull waits at the sender.
 const WAIT: Duration = Duration::from_secs(2);
-/// The time beyond [`WAIT`] after which a pull is overdue, and after which it has failed.
+/// The time beyond [`WAIT`] after which a pull is overdue.
 const OVERDUE_AFTER: Duration = Duration::from_millis(1_500);
+/// How long after a reply with everything a link reports no lag.
+pub(crate) const NO_LAG_FOR: Duration = WAIT.saturating_add(OVERDUE_AFTER);
+/// The time beyond [`WAIT`] after which a pull has failed.
 const FAILED_AFTER: Duration = Duration::from_secs(8);
 const PAGE_BYTES_MAX: usize = 512 << 10;
 const RECONCILE_EVERY: Duration = Duration::from_millis(100);
@@ -105,7 +108,7 @@ impl Import {
     fn lag(&self) -> Option<Duration> {
         match self {
             Self::Pulling { caught_up_at, behind: 0, problem: None }
-                if caught_up_at.elapsed() < WAIT + OVERDUE_AFTER =>
+                if caught_up_at.elapsed() < NO_LAG_FOR =>
             {
                 Some(Duration::ZERO)
             }

@@ -5,7 +5,7 @@
 //!
 //! - `federation`: the second transport, membership and Raft; `founding`: the global group starts only once
 //! - `view`: the copy of the directory, which is also the lease; `takeover`: replaces an active gateway with failed links
-//! - `duties`: follows the directory; `requests`, `calls`: answer nodes and other gateways
+//! - `duties`: follows the directory; `requests`, `calls`: answer nodes and other gateways; `restores`: what a restore closes
 //! - `report`: status, alarms, facts and metrics; `stops`: whether this gateway may stop
 //! - `voters`: changes the voters of the global group; `links`: which gateways reach each other
 
@@ -16,6 +16,7 @@ mod founding;
 mod links;
 mod report;
 mod requests;
+pub(crate) mod restores;
 mod stops;
 mod takeover;
 mod view;

@@ -36,9 +36,11 @@ mod state;
 mod status;
 mod wire;
 
+#[doc(hidden)]
+pub use self::capability::backup::read_page as read_backup_page;
 pub use self::{
     capability::{CellsCapability, CellsService},
-    cells::{Cells, Entry, Store},
+    cells::{Cells, Change, Entry, Store, StoreFeed},
     config::CellsSection,
     error::CellError,
     export::{Direction, Export},

@@ -148,6 +148,12 @@ pub(crate) struct Inventory {
     /// The tenants whose home is this cell, each with its standbys.
     #[n(2)]
     pub(crate) tenants: Vec<(String, Vec<String>)>,
+    /// The tenants whose standby is this cell, each with the other cells that have it. Release 0.1.2 lacks it.
+    #[n(3)]
+    pub(crate) copies: Option<Vec<(String, Vec<String>)>>,
+    /// The parts that another cell has not finished restoring, each with the explanation.
+    #[n(4)]
+    pub(crate) closed: Option<Vec<(String, String)>>,
 }
 
 #[derive(Debug, Clone, Encode, Decode)]

@@ -15,7 +15,7 @@ pub(crate) use self::{
     cert::CertCommand,
     cluster::{DrainArgs, EventsArgs, MembersArgs, PingArgs},
     node::{ConfigArgs, ConfigCommand, LogArgs, NodeArgs, UpArgs},
-    operations::{BackupArgs, ContextCommand, ForgetArgs, JoinArgs, RestoreArgs},
+    operations::{BackupArgs, ContextCommand, ForgetArgs, JoinArgs, PartArgs, RestoreArgs},
     settings::{ChangeArgs, SettingsCommand},
     telemetry::{SupportBundleArgs, TopArgs, TopSort},
 };

@@ -18,11 +18,12 @@
 //! Calls use the call table and the spans of [`purlin_net::rpc`].
 //!
 //! In reading order: `wire` (message format), `caller` (results of calls), `target`
-//! (sending), `inbound` (receiving), `monitors`.
+//! (sending), `shapes` (descriptions of types), `inbound` (receiving), `monitors`.
 
 mod caller;
 mod inbound;
 mod monitors;
+mod shapes;
 mod target;
 pub mod wire;
 
@@ -37,7 +38,7 @@ use std::{
 };
 
 use parking_lot::{Mutex, RwLock};
-use purlin_core::{NodeId, NodeName};
+use purlin_core::{Instant, NodeId, NodeName};
 use purlin_net::{
     Cause, ChannelId, Incoming, PeerEvent, ReturnPath, SendError, Service, ServiceId, Transport,
     frame::ErrorReport,
@@ -49,7 +50,9 @@ use purlin_process::{
 };
 use tokio::sync::broadcast;
 
-use self::{caller::Caller, inbound::Route, monitors::Monitors, target::Target};
+use self::{
+    caller::Caller, inbound::Route, monitors::Monitors, shapes::Descriptions, target::Target,
+};
 use crate::drain::Intake;
 
 /// The service number of remote processes.
@@ -97,6 +100,8 @@ pub struct RemoteStats {
     pub casts_refused: u64,
     /// Malformed messages, which were dropped.
     pub malformed: u64,
+    /// Calls and casts sent to release 0.1.2 or earlier, which does not compare their types with its own.
+    pub unchecked: u64,
 }
 
 #[derive(Debug, Default)]
@@ -107,6 +112,7 @@ struct Counts {
     window_full: AtomicU64,
     casts_refused: AtomicU64,
     malformed: AtomicU64,
+    unchecked: AtomicU64,
 }
 
 fn count(counter: &AtomicU64) {
@@ -167,6 +173,9 @@ pub(crate) struct Inner {
     /// One route per connection that has delivered a call or cast.
     routes: RwLock<Vec<(u64, Arc<Route>)>>,
     monitors: Monitors,
+    descriptions: Descriptions,
+    /// When a cast was last dropped because of its type, and why.
+    unreadable_cast: Mutex<Option<(Instant, String)>>,
     counts: Counts,
     /// The number of incoming calls whose reply is not yet queued for sending.
     unanswered: Arc<AtomicUsize>,
@@ -194,6 +203,8 @@ impl Remote {
             targets: Mutex::new(BTreeMap::new()),
             routes: RwLock::new(Vec::new()),
             monitors: Monitors::new(limits.monitors_per_node_max),
+            descriptions: Descriptions::default(),
+            unreadable_cast: Mutex::default(),
             counts: Counts::default(),
             unanswered: Arc::default(),
         });
@@ -304,7 +315,17 @@ impl Remote {
             window_full: read(&counts.window_full),
             casts_refused: read(&counts.casts_refused),
             malformed: read(&counts.malformed),
+            unchecked: read(&counts.unchecked),
         }
+    }
+
+    /// Describes the last cast that this node could not read, for ten minutes. Its sender gets no error.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unreadable_cast(&self) -> Option<String> {
+        let (at, text) = self.0.unreadable_cast.lock().clone()?;
+        (self.0.transport.clock().now().saturating_since(at) < Duration::from_mins(10))
+            .then_some(text)
     }
 
     /// Returns how this node's process calls have ended, sorted by peer and message kind.
@@ -324,6 +345,7 @@ impl Remote {
             ("purlin_cluster_remote_window_full_total", stats.window_full),
             ("purlin_cluster_remote_casts_refused_total", stats.casts_refused),
             ("purlin_cluster_remote_malformed_total", stats.malformed),
+            ("purlin_cluster_remote_unchecked_total", stats.unchecked),
         ] {
             metrics::counter!(name).absolute(value);
         }
@@ -448,6 +470,7 @@ impl Inner {
     fn closed(&self, path: &ReturnPath, was_open: bool, cause: &Cause) {
         let connection = path.connection();
         self.routes.write().retain(|(id, _)| *id != connection);
+        self.descriptions.forget(connection);
         let node = path.node();
         self.calls.on_close(path, was_open, cause);
         // If the control connection never opened, its monitor requests were not sent. Fire the

@@ -119,6 +119,13 @@ impl Output {
         self.form == OutputForm::Json
     }
 
+    /// Whether the command runs inside another program, whose signals it must leave alone.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_captured(&self) -> bool {
+        matches!(self.err, Sink::Memory(_))
+    }
+
     #[doc(hidden)]
     pub fn want_json(&mut self) {
         self.form = OutputForm::Json;

@@ -80,6 +80,9 @@ pub trait DiskMachine: Send + Sync + 'static {
     /// See [`Machine::COMPARES_STATE`]. The members compare all rows, so equal states need equal bytes.
     const COMPARES_STATE: bool = false;
 
+    /// See [`Machine::STRICT_COMMANDS`].
+    const STRICT_COMMANDS: bool = true;
+
     /// See [`Machine::Command`].
     type Command: Stored;
 
@@ -182,6 +185,7 @@ impl<M: DiskMachine> Machine for OnDisk<M> {
     const NAME: &'static str = M::NAME;
     const VERSION: u32 = M::VERSION;
     const COMPARES_STATE: bool = M::COMPARES_STATE;
+    const STRICT_COMMANDS: bool = M::STRICT_COMMANDS;
     type Command = M::Command;
     type Reply = M::Reply;
 

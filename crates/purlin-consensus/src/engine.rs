@@ -5,6 +5,7 @@
 //!   snapshots triggered by bytes as well as entry count ([`compaction`]);
 //! - state in a file of rows, for machines on disk ([`rows`]), and a bound on the memory of a [`replay`];
 //! - a hash of the state at one entry, which members compare ([`digests`]);
+//! - the state at a cut, for a backup ([`pin`]);
 //! - seeded randomness and deterministic wake-ups ([`runtime`]);
 //! - a filter for its logs ([`logs`]);
 //! - members identified by their log instead of their node, which detects a lost disk
@@ -51,6 +52,7 @@ mod low_priority;
 mod machine;
 mod members;
 mod network;
+mod pin;
 pub(crate) mod progress;
 mod proposals;
 mod quiet;
@@ -118,6 +120,7 @@ pub(crate) use self::{
     identity::Identity,
     log::durable,
     network::call_any_size,
+    pin::Pin,
     rows::OpenRows,
     snapshots::{SnapshotCheck, Snapshots},
 };
@@ -248,6 +251,8 @@ struct Inner {
     recovery_state: Arc<Mutex<RecoveryState>>,
     /// Keeps the shared log open. `None` after the group is stopped on this node.
     log: Mutex<Option<GroupLog>>,
+    /// The same log, for reading entries.
+    entries: Mutex<Option<Log>>,
     rounds: Rounds,
     promise: Promise,
     election_timer: Arc<ElectionTimer>,
@@ -383,6 +388,7 @@ impl Engine {
             commit_wanted: Arc::clone(&commit_wanted),
         };
         let state = Machine::new(Arc::clone(&applied), snapshots.clone(), log.clone());
+        let entries = Mutex::new(Some(log.clone()));
         let start = Raft::new(id, engine, network, log, state);
         let raft = seeded(seed, without_logs(start)).await.map_err(io::Error::other)?;
         let election_timer = ElectionTimer::new(raft.clone(), !abstains, config.heartbeat, id);
@@ -414,6 +420,7 @@ impl Engine {
             local_progress: Progress::default(),
             recovery_state,
             log: Mutex::new(Some(shared)),
+            entries,
             rounds: Rounds::default(),
             promise: Promise::default(),
             election_timer,
@@ -595,6 +602,9 @@ impl Engine {
 
     fn stamp(&self, term: u64) -> Stamp {
         let mut clock = self.0.log_clock.lock();
+        if self.0.applied.has_loaded.swap(false, Ordering::Relaxed) {
+            *clock = Default::default();
+        }
         // The base is needed only once per term. See `LogClock`.
         let mut base = crate::LogTime::ZERO;
         if clock.0 != term {
@@ -679,6 +689,7 @@ impl Engine {
             store.close().await;
         }
         self.0.log.lock().take();
+        self.0.entries.lock().take();
     }
 }
 

@@ -79,6 +79,17 @@ pub enum CannotApply {
         /// The entry's format byte.
         format: u8,
     },
+    /// This release would lose a part of a command that the leader has applied whole.
+    #[error(
+        "entry {index} is a command of another release, and {why}: start a release whose commands have all its fields and variants"
+    )]
+    #[non_exhaustive]
+    Command {
+        /// The entry's index.
+        index: u64,
+        /// What the decoder reported.
+        why: String,
+    },
 }
 
 /// The status of a hosted machine, apart from the user's state.
@@ -124,6 +135,12 @@ pub trait ErasedMachine: Send + Sync + 'static {
     /// [`Refused`], also if the machine's check panics.
     fn check(&self, request: &[u8]) -> Result<(), Refused>;
 
+    /// See [`Machine::STRICT_COMMANDS`](crate::Machine::STRICT_COMMANDS).
+    #[doc(hidden)]
+    fn is_strict(&self) -> bool {
+        false
+    }
+
     /// Writes a snapshot of the whole state, followed by a trailer.
     ///
     /// # Errors
@@ -139,6 +156,12 @@ pub trait ErasedMachine: Send + Sync + 'static {
     /// See [`Machine::wants_upgrade`](crate::Machine::wants_upgrade).
     fn wants_upgrade(&self) -> bool {
         true
+    }
+
+    /// Returns the version at which such an upgrade stops.
+    #[doc(hidden)]
+    fn wanted_version(&self) -> u32 {
+        u32::MAX
     }
 
     /// Returns the machine's status.
@@ -164,6 +187,12 @@ pub trait ErasedMachine: Send + Sync + 'static {
 
     /// Returns the user's machine for reading. Use `downcast_ref` to recover its type.
     fn machine(&self) -> &dyn Any;
+
+    /// Whether the machine has the state with which it began, and no timer.
+    #[doc(hidden)]
+    fn is_blank(&self) -> bool {
+        false
+    }
 
     /// Returns the rows of an [`OnDisk`](crate::OnDisk), which the engine keeps in a file.
     #[doc(hidden)]

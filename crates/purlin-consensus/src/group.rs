@@ -290,6 +290,11 @@ impl GroupState {
         )
     }
 
+    fn check_not_restoring(&self) -> Result<(), CommandError> {
+        let refusal = self.registrar.get().and_then(|it| it.command_refusal(&self.name));
+        refusal.map_or(Ok(()), |why| Err(CommandError::Restoring(why)))
+    }
+
     fn no_leader(&self) -> CommandError {
         CommandError::NoLeader { group: self.name.clone() }
     }
@@ -414,6 +419,23 @@ impl<M: Machine> Group<M> {
         self.group_state.recoveries.last()
     }
 
+    /// Explains why a restore keeps the application from writing keys.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn key_refusal(&self) -> Option<String> {
+        self.group_state.registrar.get()?.key_refusal(&self.group_state.name)
+    }
+
+    /// Returns a number that differs between foundings of the cluster, and after each recovery of this group.
+    #[doc(hidden)]
+    pub async fn history(&self) -> u64 {
+        let mut known = self.group_state.rpc.transport().history();
+        // A new cluster founds its history just after the first election, and release 0.1.0 founds none.
+        drop(tokio::time::timeout(Duration::from_secs(2), known.wait_for(Option::is_some)).await);
+        let founding = known.borrow().as_ref().and_then(|it| it.numbers().next());
+        founding.unwrap_or(0).wrapping_add(self.group_state.recorded_epoch().into())
+    }
+
     /// As [`Group::command`], for a command that was made while [`Group::last_recovery`] returned `recovery`.
     #[doc(hidden)]
     pub async fn command_after(
@@ -422,6 +444,7 @@ impl<M: Machine> Group<M> {
         command: &M::Command,
         within: Duration,
     ) -> Result<Committed<M::Reply>, CommandError> {
+        self.group_state.check_not_restoring()?;
         let deadline = Instant::now() + within;
         let build = |slot| Hosted::<M>::request(command, slot).encode();
         let span = self.group_state.command_span(M::NAME);
@@ -469,6 +492,7 @@ impl<M: Machine> Group<M> {
         command: &M::Command,
         within: Duration,
     ) -> Result<Committed<M::Reply>, CommandError> {
+        self.group_state.check_not_restoring()?;
         let deadline = Instant::now() + within;
         let request = Hosted::<M>::request(command, None).encode();
         let span = self.group_state.command_span(M::NAME);

@@ -9,6 +9,7 @@
 //! - `clock`: [`LogClock`], the group's clock, which never runs ahead of real time
 //! - `sessions`: a retry is applied once; [`ClientSession`] is the caller's side
 //! - `timers`, `outbox`: the machine's pending timers and effects
+//! - `load`: replaces the state with that of a backup; `strict`: no member applies a part of a command
 //!
 //! The leader timestamps each request. Applying an entry first advances the group's clock, which
 //! expires sessions and fires timers, and then runs the request.
@@ -21,7 +22,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
-use minicbor::{Decode, Encode};
+use minicbor::{Decode, Encode, bytes::ByteVec};
 use purlin_core::{Fnv1a, NodeName, WallTime};
 use purlin_rows::Rows;
 
@@ -37,8 +38,10 @@ use crate::{
 pub(crate) mod cbor_node_name;
 mod clock;
 mod envelope;
+pub(crate) mod load;
 mod outbox;
 mod sessions;
+pub(crate) mod strict;
 #[cfg(test)]
 pub(crate) mod tests;
 mod timers;
@@ -51,6 +54,7 @@ pub use outbox::{OUTBOX_BYTES_MAX, OUTBOX_COUNT_MAX};
 pub use sessions::{ANSWER_BYTES_MAX, ClientSession, SESSIONS_MAX, TTL, WINDOW};
 pub use timers::TIMERS_MAX;
 
+use load::Numbering;
 use outbox::{Outbox, StoredEffect};
 use sessions::{Session, Sessions};
 use timers::Timers;
@@ -88,6 +92,9 @@ struct HostState {
     monitors: BTreeMap<NodeName, Option<NodeStatus>>,
     processes: BTreeSet<Process>,
     outbox: Outbox,
+    /// The pieces of a snapshot that is being loaded.
+    loading: Vec<ByteVec>,
+    numbering: Option<Numbering>,
 }
 
 /// The first record of a snapshot.
@@ -108,6 +115,12 @@ struct Header {
     /// The monitored processes. `None` in snapshots that predate process monitors.
     #[n(6)]
     processes: Option<BTreeSet<Process>>,
+    /// The number of records of a load that follow. Set only during a load, which needs release 0.1.3.
+    #[n(7)]
+    loading: Option<usize>,
+    /// Set only after a load.
+    #[n(8)]
+    numbering: Option<Numbering>,
 }
 
 #[derive(Debug, Encode, Decode)]
@@ -127,13 +140,15 @@ impl<M: Machine> Default for Hosted<M> {
 /// The entry being applied: its position and the effects it has issued so far.
 struct Step {
     at: Position,
+    /// See [`Numbering`].
+    base: u64,
     effects: Vec<IssuedEffect>,
     next: u32,
 }
 
 impl Step {
     fn key(&mut self) -> EffectKey {
-        let key = EffectKey { index: self.at.index, n: self.next };
+        let key = EffectKey { index: self.base + self.at.index, n: self.next };
         self.next += 1;
         key
     }
@@ -154,6 +169,8 @@ impl<M: Machine> Hosted<M> {
             monitors: BTreeMap::new(),
             processes: BTreeSet::new(),
             outbox: Outbox::default(),
+            loading: Vec::new(),
+            numbering: None,
         };
         Self { machine: M::default(), state }
     }
@@ -182,8 +199,8 @@ impl<M: Machine> Hosted<M> {
     fn meta(&self, at: Position) -> Meta {
         Meta {
             group: at.group,
-            index: at.index,
-            term: at.term,
+            index: self.state.base() + at.index,
+            term: self.state.base() + at.term,
             time: self.state.time,
             wall: self.state.wall,
             version: self.state.version,
@@ -262,6 +279,9 @@ impl<M: Machine> Hosted<M> {
     }
 
     fn command(&mut self, step: &mut Step, since: u32, body: &[u8]) -> Response {
+        if since == load::LOAD {
+            return self.load(step, body);
+        }
         if let Some(halted) = self.state.halted_response() {
             return halted;
         }
@@ -360,7 +380,10 @@ impl<M: Machine> Hosted<M> {
             wall_ms: state.wall.as_millis(),
             halted: state.halted.clone(),
             processes: Some(state.processes.clone()),
+            loading: Some(state.loading.len()).filter(|count| *count > 0),
+            numbering: state.numbering,
         })?;
+        state.loading.iter().try_for_each(|piece| into.record(piece))?;
         into.many(state.sessions.iter())?;
         into.many(state.timers.iter())?;
         let monitors = state.monitors.iter();
@@ -373,6 +396,8 @@ impl<M: Machine> Hosted<M> {
 
     fn read(from: &mut SnapshotReader<'_>) -> Result<Self, SnapshotError> {
         let head = read_header(from, M::NAME, M::VERSION)?;
+        let loading = (0..head.loading.unwrap_or(0)).map(|_| from.record());
+        let loading = loading.collect::<Result<_, _>>()?;
         let mut sessions = Sessions::default();
         from.many(|(id, session): (u64, Session)| sessions.insert(id, session))?;
         let mut timers = Timers::default();
@@ -395,6 +420,8 @@ impl<M: Machine> Hosted<M> {
             monitors,
             processes: head.processes.unwrap_or_default(),
             outbox,
+            loading,
+            numbering: head.numbering,
         };
         Ok(Self { machine: M::restore(from)?, state })
     }
@@ -426,6 +453,10 @@ pub(crate) fn unknown_snapshot(begin: &[u8], name: &str, supported: u32) -> Opti
 }
 
 impl HostState {
+    fn base(&self) -> u64 {
+        self.numbering.map_or(0, |it| it.base)
+    }
+
     fn capacity(&self) -> EffectCapacity {
         EffectCapacity {
             outbox_count: self.outbox.len(),
@@ -491,10 +522,21 @@ impl<M: Machine> ErasedMachine for Hosted<M> {
     fn apply(&mut self, at: Position, entry: &[u8]) -> Result<Applied, CannotApply> {
         let (stamp, request) = Stamp::split(entry)
             .map_err(|unknown| CannotApply::Format { index: at.index, format: unknown.0 })?;
-        let request = Request::decode(request);
-        if let Ok(Request::Upgrade { to }) = request
-            && to > M::VERSION
+        let (is_marked, request) =
+            (M::STRICT_COMMANDS && strict::is_marked(request), Request::decode(request));
+        if let Ok(Request::Command { since, body, .. }) = &request
+            && is_marked
+            && *since <= self.state.version
+            && let Err(why) = strict::decode::<M::Command>(body)
         {
+            return Err(CannotApply::Command { index: at.index, why });
+        }
+        let version = match &request {
+            Ok(Request::Upgrade { to }) => Some(*to),
+            Ok(Request::Command { since: load::LOAD, body, .. }) => load::Load::version_after(body),
+            _ => None,
+        };
+        if let Some(to) = version.filter(|to| *to > M::VERSION) {
             return Err(CannotApply::TooOld { kind: M::NAME, version: to, known: M::VERSION });
         }
         if stamp.term == at.term {
@@ -502,15 +544,18 @@ impl<M: Machine> ErasedMachine for Hosted<M> {
             self.state.wall = self.state.wall.max(stamp.wall);
         }
         self.state.sessions.expire(self.state.time);
-        let mut step = Step { at, effects: Vec::new(), next: 0 };
+        let mut step = Step { at, base: self.state.base(), effects: Vec::new(), next: 0 };
         self.fire_timers(&mut step);
         let is_last = matches!(request, Ok(Request::End));
         let answer = self.execute(&mut step, request).encode();
+        if let Some(numbering) = &mut self.state.numbering {
+            numbering.greatest = numbering.base + at.index.max(at.term);
+        }
         purlin_core::invariants::check(M::NAME, &|found| {
             self.state.sessions.find_violations(self.state.time, found);
             self.state.timers.find_violations(found);
             // A command that panicked may have left the machine half changed.
-            if self.state.halted.is_none() {
+            if self.state.halted.is_none() && self.state.loading.is_empty() {
                 self.machine.find_violations(found);
             }
         });
@@ -530,7 +575,8 @@ impl<M: Machine> ErasedMachine for Hosted<M> {
         };
         // An empty instance checks the commands of a machine on disk, without the group's version.
         let version = if self.disk_rows().is_some() { M::VERSION } else { self.state.version };
-        if since > version {
+        // The group may be upgraded before the command is applied.
+        if since > if M::STRICT_COMMANDS { M::VERSION } else { version } {
             return Ok(());
         }
         let checked = catch_unwind(AssertUnwindSafe(|| {
@@ -539,9 +585,11 @@ impl<M: Machine> ErasedMachine for Hosted<M> {
                 value,
                 why,
             };
-            let command: M::Command = decode_whole(&body)
-                .map_err(|why| malformed(format!("of {} bytes", body.len()), why))?;
-            self.machine.check(&command)
+            let command =
+                if M::STRICT_COMMANDS { strict::decode(&body) } else { decode_whole(&body) };
+            let command =
+                command.map_err(|why| malformed(format!("of {} bytes", body.len()), why))?;
+            if since > version { Ok(()) } else { self.machine.check(&command) }
         }));
         checked.unwrap_or_else(|panic| {
             Err(Refused::Malformed {
@@ -550,6 +598,10 @@ impl<M: Machine> ErasedMachine for Hosted<M> {
                 why: format!("makes the machine's check panic: {}", panic_message(panic.as_ref())),
             })
         })
+    }
+
+    fn is_strict(&self) -> bool {
+        M::STRICT_COMMANDS
     }
 
     fn snapshot(&self, to: &mut dyn Write) -> io::Result<()> {
@@ -568,6 +620,10 @@ impl<M: Machine> ErasedMachine for Hosted<M> {
 
     fn wants_upgrade(&self) -> bool {
         self.machine.wants_upgrade()
+    }
+
+    fn wanted_version(&self) -> u32 {
+        self.machine.wanted_version()
     }
 
     fn status(&self) -> Status {
@@ -617,6 +673,18 @@ impl<M: Machine> ErasedMachine for Hosted<M> {
 
     fn machine(&self) -> &dyn Any {
         &self.machine
+    }
+
+    fn is_blank(&self) -> bool {
+        let hash = |machine: &M| {
+            let mut digest = DigestWriter(Fnv1a::new());
+            machine.snapshot(&mut SnapshotWriter::new(&mut digest)).ok()?;
+            Some(digest.0.finish())
+        };
+        let rows = self.disk_rows().map(|it| it.range(Bound::Unbounded, Bound::Unbounded));
+        self.state.timers.len() == 0
+            && rows.into_iter().flatten().next().is_none()
+            && hash(&self.machine).is_some_and(|own| hash(&M::default()) == Some(own))
     }
 
     fn disk_rows(&self) -> Option<&Rows> {

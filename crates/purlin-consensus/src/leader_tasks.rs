@@ -627,13 +627,17 @@ impl Task {
                 return;
             }
             let seen = self.engine.applied().index();
-            if !self.engine.applied().read_async().await.machine.wants_upgrade() {
+            let wanted = {
+                let machine = &self.engine.applied().read_async().await.machine;
+                if machine.wants_upgrade() { machine.wanted_version() } else { version }
+            };
+            if wanted <= version {
                 tokio::time::sleep(CHECK_INTERVAL).await;
                 self.engine.applied().reached(seen.saturating_add(1)).await;
                 continue;
             }
             let all = self.group_state.supported_by_all(self.dependencies.supported).await;
-            match all {
+            match all.map(|all| all.min(wanted)) {
                 Some(all) if all > version => {
                     drop(self.propose(&Request::Upgrade { to: all }).await)
                 }

@@ -110,6 +110,13 @@ pub trait Machine: Default + Send + Sync + 'static {
     /// Set it only if equal states write equal snapshots. Iterating over a `HashMap` does not.
     const COMPARES_STATE: bool = false;
 
+    /// Whether a command must keep all its values when this release decodes it. A leader refuses any other. A member
+    /// that meets one in its log stops applying entries, and raises an alarm, instead of reaching another state.
+    ///
+    /// So keep each field and variant in the type for as long as a log may have it. Set `false` only if the decoder
+    /// changes values on purpose, and [`Machine::since`] covers each change of the commands.
+    const STRICT_COMMANDS: bool = true;
+
     /// The command type. It is stored in the log, so extend it with new numbered fields and
     /// variants.
     type Command: Stored;
@@ -146,6 +153,12 @@ pub trait Machine: Default + Send + Sync + 'static {
     /// new version is needed, to keep a rollback possible until then.
     fn wants_upgrade(&self) -> bool {
         true
+    }
+
+    /// Returns the version at which such an upgrade stops. For Purlin's own crates.
+    #[doc(hidden)]
+    fn wanted_version(&self) -> u32 {
+        Self::VERSION
     }
 
     /// Called when a timer set with [`Effects::timer`] is due.
@@ -256,7 +269,8 @@ pub struct QueryReply {
 pub struct Meta {
     /// The group's number.
     pub group: u64,
-    /// The entry's log index. Increases with every entry.
+    /// The entry's log index. Increases with every entry. A restore adds a large number to it and to the term, so
+    /// that neither repeats. To wait for an entry, use the index of its [`Committed`](crate::Committed) instead.
     pub index: u64,
     /// The entry's term. Never decreases.
     pub term: u64,

@@ -7,10 +7,11 @@
 //! groups. `founding` reports which founding of a group a log belongs to. `damage` opens and
 //! replaces a group's snapshot or file of rows, and `damaged_log` its log. `placed` serves the groups
 //! whose members a balancer chooses. `replicas` serves the catalogue of groups. `pauses` checks for
-//! a recovery when the node resumes.
+//! a recovery when the node resumes. `cut` and `pins` read all groups at one moment.
 
 mod admission;
 mod config;
+mod cut;
 mod damage;
 mod damaged_log;
 mod ending;
@@ -20,6 +21,7 @@ mod inbox;
 mod leaving;
 mod management;
 mod pauses;
+mod pins;
 mod placed;
 mod quiet;
 mod recovery;
@@ -61,6 +63,8 @@ use crate::{
 
 use admission::Admission;
 pub use config::{RaftConfig, RowsConfig, Timing};
+#[doc(hidden)]
+pub use cut::{PinnedGroup, Pins, Void};
 use damage::Opening;
 pub use ending::ENDED_MAX;
 use ending::Tombstone;
@@ -136,6 +140,7 @@ struct Inner {
     reservations: tokio::sync::Mutex<space::Reservations>,
     /// The first unreadable entry of each log that had one when its group was last opened.
     damaged_logs: Mutex<BTreeMap<u64, u64>>,
+    cuts: pins::Cuts,
 }
 
 #[derive(Clone)]
@@ -262,7 +267,9 @@ impl Raft {
             unusable: Mutex::default(),
             reservations: tokio::sync::Mutex::default(),
             damaged_logs: Mutex::default(),
+            cuts: pins::Cuts::default(),
         });
+        pins::serve(&inner)?;
         let rpc = inner.rpc.rpc();
         for (kind, method) in wire::Kind::ALL {
             let inbox = Inbox { kind: RequestKind::Member(kind), owner: Arc::downgrade(&inner) };
@@ -611,6 +618,7 @@ impl Raft {
     pub async fn stop(&self) {
         // Wait for any group that is being opened, and block further opens.
         let _guard = self.0.opening.lock().await;
+        self.0.cuts.clear();
         let groups = std::mem::take(&mut *self.0.groups.write());
         let group_states: Vec<_> =
             groups.into_values().map(|running| running.group_state).collect();

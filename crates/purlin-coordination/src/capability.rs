@@ -27,6 +27,7 @@ use self::{
 };
 use crate::{
     Coordination, Coordinator,
+    backup::GroupsPart,
     catalogue::{self, Catalogue, MAIN},
 };
 
@@ -44,6 +45,7 @@ struct Running {
     main: Group<Coordination>,
     coordinator: Coordinator,
     fencing: Fencing,
+    backup: GroupsPart,
     catalogue: Catalogue,
     catalogue_task: catalogue::Task,
     _voter_check: VoterCheck,
@@ -103,6 +105,7 @@ impl Capability for CoordinationCapability {
         ("raft.invite", Grant::Vote),
         ("raft.epoch", Grant::Vote),
         ("raft.ended", Grant::Vote),
+        ("raft.cut", Grant::Vote),
         ("raft.account", Grant::Vote),
         ("raft.beat", Grant::Vote),
         ("raft.silence", Grant::Vote),
@@ -169,6 +172,7 @@ impl Capability for CoordinationCapability {
         let _voter_check = VoterCheck::start(rpc, voters);
         tokio::spawn(history::found(host.downgrade(), started));
         let running = Running {
+            backup: GroupsPart(raft.clone(), catalogue.clone()),
             section,
             raft,
             main,
@@ -235,7 +239,7 @@ impl Service for CoordinationService {
     }
 
     fn backup(&self) -> Backup<'_> {
-        Backup::Records
+        self.0.as_ref().map_or(Backup::Records, |it| Backup::Part(&it.backup))
     }
 
     async fn alarms(&self, host: &Host) -> Vec<Alarm> {

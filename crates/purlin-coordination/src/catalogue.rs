@@ -12,11 +12,12 @@
 //! - `marks`: nodes that are about to stop or are being removed; `settings`: what the autopilot wants
 //! - [`plan`]: where replicas belong; `autopilot`: moves them; `moves`: lets a command wait for that
 //! - `leaders`: moves leaderships away from failed links
-//! - `global`: the global group of a federation
+//! - `global`: the global group of a federation; `cut`: reads all groups at one moment
 //! - `digests`: compares the states of a group's members; `halts`: replaces a copy that has halted alone
 
 mod autopilot;
 mod copy;
+mod cut;
 mod digests;
 mod founding;
 mod global;
@@ -83,6 +84,7 @@ use crate::{
 };
 
 pub(crate) use self::{
+    cut::{GroupAtCut, scan as scan_at_cut},
     digests::DIGEST_METHOD,
     global::{NEED_METHOD, TOLERANCE_METHOD},
     halts::CONTINUES_METHOD,
@@ -228,7 +230,10 @@ impl Catalogue {
             starts_autopilot: AtomicBool::new(is_new && wants_autopilot),
             founded_with_autopilot: AtomicBool::new(data.read(settings::FOUNDER_FILE)?.is_some()),
         }));
-        raft.set_registrar(Box::new(founding::Hooks(Arc::downgrade(&catalogue.0))));
+        raft.set_registrar(Box::new(founding::Hooks(
+            Arc::downgrade(&catalogue.0),
+            host.restoring().clone(),
+        )));
         catalogue.serve_surveys()?;
         catalogue.serve_global()?;
         catalogue.serve_drains()?;

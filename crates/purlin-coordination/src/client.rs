@@ -5,7 +5,7 @@
 //! lock to another client. It decides that by its own clock, because a partitioned node cannot be
 //! notified.
 //!
-//! - `kv`, `watch`: [`Kv`] and [`Watch`]
+//! - `kv`, `feed`, `watch`: [`Kv`], [`KeyFeed`] and [`Watch`]
 //! - `lessor`: sends the renewals of a [`Keeper`] to the group
 //! - `backend`: implements the traits of [`purlin_services`]
 //! - `locks`: [`Locks`], [`Semaphore`] and [`Guard`]; [`Fence`] for external resources
@@ -29,7 +29,7 @@ use purlin_consensus::{
 };
 
 use crate::machine::{
-    Claimants, Command, Coordination, Kind, Query, QueryResult, Reply, Resource,
+    Claimants, Command, Coordination, Kind, Operation, Query, QueryResult, Reply, Resource,
     advance::{Advance, UPGRADE_SEQUENCE},
     refusals,
     shard::{self, Control},
@@ -38,6 +38,7 @@ use crate::machine::{
 mod backend;
 mod barrier;
 mod elections;
+mod feed;
 mod founders;
 mod kv;
 mod lessor;
@@ -49,6 +50,7 @@ mod write_counts;
 pub(crate) use self::founders::FOUNDERS_PREFIX;
 pub use barrier::Barrier;
 pub use elections::{Elections, Leadership, Observer};
+pub use feed::KeyFeed;
 pub use founders::FoundersError;
 pub use kv::{Kv, KvLease};
 pub use locks::{Guard, Locks, Semaphore};
@@ -70,6 +72,22 @@ pub use crate::deprecated::client::{AskError, Got, WITHIN};
 
 /// How often [`Coordinator::advance`] retries while it waits for the group's upgrade.
 const UPGRADE_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Whether `command` writes a key other than Purlin's own, which must work during a restore.
+fn writes_application_key(command: &Command) -> bool {
+    match command {
+        Command::Put { key, .. } | Command::Delete { key, .. } => is_foreign(key),
+        Command::Txn { txn } => txn.then.iter().chain(&txn.otherwise).any(|operation| {
+            matches!(operation, Operation::Put { key, .. } | Operation::Delete { key, .. } if is_foreign(key))
+        }),
+        _ => false,
+    }
+}
+
+/// Whether a key or a prefix lies outside the keys that Purlin itself needs during a restore.
+fn is_foreign(key: &str) -> bool {
+    !key.starts_with("raft/") && !key.starts_with("purlin/")
+}
 
 /// A node's handle to the coordination group. Clones refer to the same group.
 #[derive(Debug, Clone)]
@@ -160,6 +178,9 @@ impl Coordinator {
         if Advance::decode(command).is_some() || Control::is_in(command) {
             // Refuses the reserved names, which may come from user input.
             command.check().map_err(CommandError::from)?;
+        }
+        if let Some(why) = self.group.key_refusal().filter(|_| writes_application_key(command)) {
+            return Err(CommandError::Restoring(why).into());
         }
         self.writes.record(command);
         self.submit(command).await

@@ -8,6 +8,8 @@
 //! - [`client`]: [`Coordinator`], which sends requests, waits for grants and renews leases
 //! - `catalogue`: the record of all Raft groups, for readiness, safe stops and recovery
 
+#[doc(hidden)]
+pub mod backup;
 mod capability;
 #[doc(hidden)]
 pub mod catalogue;

@@ -493,6 +493,7 @@ impl Machine for Coordination {
     const NAME: &'static str = "coordination";
     const VERSION: u32 = 2;
     const COMPARES_STATE: bool = true;
+    const STRICT_COMMANDS: bool = false;
     type Command = Command;
     type Reply = Reply;
 

@@ -24,6 +24,9 @@ mod boxed;
 mod deprecated;
 pub mod error;
 pub mod event_log;
+#[cfg(feature = "event-types")]
+#[doc(hidden)]
+pub mod event_types;
 #[doc(hidden)]
 pub mod fnv;
 pub mod hlc;

@@ -8,7 +8,7 @@ thread_local! {
 }
 
 /// The names of all deliberate bugs.
-pub const ALL: [&str; 14] = [
+pub const ALL: [&str; 15] = [
     "claim-without-fence",
     "slot-released-twice",
     "acknowledge-before-store",
@@ -23,6 +23,7 @@ pub const ALL: [&str; 14] = [
     "failover-without-waiting",
     "handover-without-draining",
     "ready-before-votes",
+    "cut-groups-independently",
 ];
 
 /// Returns whether the bug `name` is switched on for the current thread.

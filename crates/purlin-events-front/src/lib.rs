@@ -10,6 +10,8 @@ use purlin_handler::{Context, Group, Module, console_files};
 
 #[cfg(feature = "commands")]
 pub use self::commands::commands;
+#[doc(hidden)]
+pub use self::routes::append::prepare_append;
 
 /// Returns the routes and the console pages.
 pub fn module<S: AsRef<Context>>() -> Module<S> {

@@ -2,7 +2,7 @@
 //!
 //! A scope is never deleted, so only an append, an import or a new subscription creates one.
 
-mod append;
+pub(crate) mod append;
 mod graph;
 mod problem;
 mod query;

@@ -6,6 +6,7 @@
 
 mod dispatch;
 mod load;
+mod truncation;
 
 use std::{any::Any, collections::BTreeMap, fmt, sync::Arc};
 

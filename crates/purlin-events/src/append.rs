@@ -1,5 +1,7 @@
 //! Appends and imports.
 
+#[cfg(feature = "tables")]
+pub(crate) mod outbox;
 mod plan;
 
 use std::fmt;
@@ -8,7 +10,9 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::plan::{AppendCommand, Draft, Facts, Plan, Planned, beyond_head};
+pub(crate) use self::plan::{
+    AppendCommand, Draft, Facts, Plan, Planned, beyond_head, of_lost_event,
+};
 use crate::{
     EventError, IntoEvents, NewEvent, Page, Query, Scope, event::Origin, event::body::Field,
 };
@@ -183,6 +187,7 @@ impl Append {
         // All bodies share one allocation.
         let (mut bodies, mut ends) = (Vec::new(), Vec::with_capacity(events.len()));
         for event in &events {
+            scope.check_type(event)?;
             event.encode(&mut bodies, stream.as_deref(), trace.as_deref().unwrap_or_default())?;
             ends.push(bodies.len());
         }
@@ -216,6 +221,8 @@ impl IntoFuture for Append {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
+            #[cfg(feature = "tables")]
+            purlin_tables::report_effect("event", "tx.append");
             let scope = self.scope.clone();
             let appended = async { scope.backend().await?.append(self.prepare().await?).await };
             let appended = appended.await;

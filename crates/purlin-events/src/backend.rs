@@ -38,7 +38,7 @@ pub(crate) trait Backend: std::any::Any + Send + Sync {
     }
 
     /// Makes new events skip all positions from before `at_us`, if the back end can. See [`crate::skips`].
-    fn skip(&self, _at_us: u64, _earlier: crate::skips::Ranges) -> Answer<'_, ()> {
+    fn skip(&self, _at_us: u64, _saved: crate::skips::Saved) -> Answer<'_, ()> {
         Box::pin(async { Ok(()) })
     }
 
@@ -54,6 +54,11 @@ pub(crate) trait Backend: std::any::Any + Send + Sync {
     /// before any read returns the state after such a loss.
     fn history(&self) -> u64 {
         0
+    }
+
+    /// Returns a number that identifies the history on every node. See [`purlin_services::feed::History`].
+    fn origin(&self) -> Answer<'_, u64> {
+        Box::pin(async { Ok(0) })
     }
 
     /// Reads records at one moment. The result has an element for each of the first keys: for at least

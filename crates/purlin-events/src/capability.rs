@@ -1,6 +1,6 @@
 //! The event store as a capability of a node. It has no task and no file until a scope is used.
 
-mod backup;
+pub(crate) mod backup;
 mod monitor;
 
 use std::{sync::Arc, time::Duration};
@@ -109,7 +109,7 @@ impl Capability for EventsCapability {
         Metric::gauge("purlin_events_dead_letters", "scope", "Parked events of all subscriptions"),
     ];
     const METHODS: &[(&str, Grant)] = &[(STORE.method, Grant::Coordination)];
-    const AFTER: &[&str] = &["coordination", "shards"];
+    const AFTER: &[&str] = &["coordination", "shards", "tables"];
     const RESERVED: &[Reserved] = &[Reserved::Groups(STORE.group, GroupMembers::Main)];
 
     type Config = ();
@@ -148,6 +148,7 @@ impl Capability for EventsCapability {
             handlers: TaskTracker::new(),
             stopping: closed.child_token(),
             copy_mark: std::sync::OnceLock::new(),
+            restoring: host.restoring().clone(),
             closed,
             recoveries,
         };
@@ -166,7 +167,9 @@ impl Capability for EventsCapability {
             runtime: Arc::new(runtime),
         }));
         if let Source::Replicated(manager) = &store.0.source {
-            manager.raise_after_recovery::<OnDisk<EventMachine>>(|at_us| raise(at_us, [].into()));
+            manager.raise_after_recovery::<OnDisk<EventMachine>>(|at_us| {
+                raise(at_us, &crate::skips::Saved::default())
+            });
             let store = Arc::downgrade(&store.0);
             manager.serve_instances(move |name| {
                 let is_valid = crate::limits::check_name("scope", name).is_ok();
@@ -180,6 +183,8 @@ impl Capability for EventsCapability {
         for name in store.0.record.instances()? {
             store.open(&name);
         }
+        #[cfg(feature = "tables")]
+        crate::append::outbox::register(host, &store);
         Ok(EventService { store, monitor: monitor::Monitor::default() })
     }
 }

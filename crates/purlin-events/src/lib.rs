@@ -34,7 +34,9 @@ pub mod conformance;
 mod decision;
 mod error;
 mod event;
+mod feed;
 mod follow;
+mod head;
 pub mod limits;
 mod machine;
 #[cfg(feature = "postgres")]
@@ -58,7 +60,7 @@ pub use purlin_macros::{aggregate, event, projection};
 pub use sqlx;
 
 #[doc(hidden)]
-pub use self::typed::distinct;
+pub use self::subscription::state::OtherTypes;
 pub use self::{
     aggregate::{Aggregate, Dispatch, Handle, Loaded},
     append::{Append, Appended, Expected, Imported},
@@ -66,6 +68,7 @@ pub use self::{
     decision::{DecisionError, Done},
     error::{Conflict, EventError, HandlerError},
     event::{Event, NewEvent},
+    feed::EventFeed,
     follow::Follow,
     projection::{Projection, ReadModel, Tx},
     query::Query,
@@ -76,5 +79,12 @@ pub use self::{
         Batch, Consumer, DeadLetter, LaneStatus, OnFailure, Running, Subscription,
         SubscriptionStatus,
     },
-    typed::{EventType, IntoEvents, Upcaster, upcast},
+    typed::{EventType, IntoEvents, Upcaster, shape, upcast},
 };
+#[doc(hidden)]
+pub use self::{
+    capability::backup::{check_new_name, read_page as read_backup_page},
+    typed::distinct,
+};
+#[doc(hidden)]
+pub use {self::typed::linked, purlin_core::event_types::submit as link};

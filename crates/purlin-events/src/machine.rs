@@ -43,9 +43,10 @@ pub(crate) const TOKEN_FLOOR: &str = "f/tokens";
 
 /// Returns the commands after which no fencing token and no position from before `at_us` repeats. The first
 /// also requests version 2, which the second needs.
-pub(crate) fn raise(at_us: u64, earlier: Ranges) -> Vec<ByteVec> {
+pub(crate) fn raise(at_us: u64, saved: &crate::skips::Saved) -> Vec<ByteVec> {
     let mut commit = Commit::default();
     commit.put(TOKEN_FLOOR.to_owned(), &at_us);
+    let (at_us, earlier) = (at_us.saturating_add(saved.lead_us), saved.skips.ranges.clone());
     let commands: [Command; 2] = [Command::Commit(commit), Command::Skip { at_us, earlier }];
     commands.iter().map(|it| encode(it).into()).collect()
 }
@@ -140,6 +141,7 @@ impl DiskMachine for EventMachine {
     const NAME: &'static str = "events";
     const VERSION: u32 = 2;
     const COMPARES_STATE: bool = true;
+    const STRICT_COMMANDS: bool = false;
     type Command = ByteVec;
     type Reply = ByteVec;
 

@@ -41,8 +41,12 @@ pub trait Projection: Send + Sync + 'static {
     /// The stored name.
     const NAME: &'static str;
     /// The types of the events that it handles. An added type gives only later events, unless
-    /// [`VERSION`](Self::VERSION) rises too.
+    /// [`VERSION`](Self::VERSION) rises too. The events of a removed type wait until it rises, or until the type is
+    /// [retired](crate::Consumer::retire).
     const TYPES: &'static [&'static str];
+    /// The [`EventType::PATH`](crate::EventType::PATH) of each.
+    #[doc(hidden)]
+    const PATHS: &'static [Option<&'static str>] = &[];
     /// The version of the read model. A greater one is built beside the live one, and then replaces it.
     const VERSION: u32 = 1;
     /// The transaction: [`Tx`], a `Transaction` of tables, or sqlx's `PgConnection`.

@@ -110,6 +110,33 @@ impl Query {
         self.0.iter().map(|it| it.stream.as_deref().or(it.prefix.as_deref()).unwrap_or_default())
     }
 
+    /// Returns the types that the query lists. Empty if it selects any type.
+    pub(crate) fn types(&self) -> Vec<String> {
+        let lists = self.0.iter().all(|it| !it.types.is_empty());
+        self.0.iter().filter(|_| lists).flat_map(|it| it.types.clone()).collect()
+    }
+
+    /// Also selects the types of `stored`, if both queries list types.
+    pub(crate) fn keep_types_of(&mut self, stored: &Self) {
+        let (own, all) = (self.types(), stored.types());
+        match (&mut self.0[..], &stored.0[..]) {
+            _ if own.is_empty() || all.is_empty() => {}
+            ([only], [_]) => {
+                only.types.clone_from(&all);
+                only.types.extend(own.into_iter().filter(|it| !all.contains(it)));
+            }
+            _ => self.0.extend(stored.without(&own).0),
+        }
+    }
+
+    /// Returns a query that lists types, without `kinds`. It may have no alternative.
+    pub(crate) fn without(&self, kinds: &[String]) -> Self {
+        let mut others = self.clone();
+        others.0.iter_mut().for_each(|it| it.types.retain(|kind| !kinds.contains(kind)));
+        others.0.retain(|it| !it.types.is_empty());
+        others
+    }
+
     fn each<T: Clone>(mut self, value: T, change: impl Fn(&mut Alternative, T)) -> Self {
         self.0.iter_mut().for_each(|alternative| change(alternative, value.clone()));
         self

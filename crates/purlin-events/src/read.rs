@@ -180,7 +180,8 @@ impl Scope {
     /// keeps its version, and the positions of subscriptions stay valid.
     ///
     /// # Errors
-    /// [`EventError::NotFound`]. Long streams take several steps, so repeat the call after any other error.
+    /// [`EventError::NotFound`], or [`EventError::Invalid`] if an aggregate needs an event that its snapshot lacks.
+    /// Long streams take several steps, so repeat the call after any other error.
     #[purlin_macros::compiled_once]
     pub async fn truncate(&self, stream: &str, before: u64) -> Result<u64, EventError> {
         self.cut(Cut { stream: stream.to_owned(), before, deletes: false, version_min: 0 }).await
@@ -206,6 +207,9 @@ impl Scope {
         let version = self.stream(&cut.stream).await?.ok_or_else(missing)?.version;
         // A truncation must not remove the events that are appended between its steps.
         let before = if cut.deletes { cut.before } else { cut.before.min(version + 1) };
+        if !cut.deletes {
+            Box::pin(self.check_truncation(&cut.stream, before)).await?;
+        }
         let mut total = 0;
         loop {
             let removed = self.backend().await?.cut(Cut { before, ..cut.clone() }).await?;

@@ -10,6 +10,7 @@ use purlin_backend::{
     GroupClient, GroupManager, Merging, POLL_TIMEOUT, REQUEST_TIMEOUT, StoreError,
 };
 use purlin_consensus::CommandError;
+use purlin_host::cut::Pinned;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
@@ -19,7 +20,7 @@ use crate::{
     backend::{Answer, Backend, Commit, Cut, Freshness, Listing, RawPage, ReadRequest, Record},
     event::body::take_varint,
     machine::{Command, EventMachine, Question, Rejection, encode, raise},
-    skips::Ranges,
+    skips::Saved,
 };
 
 /// One scope's group.
@@ -50,7 +51,7 @@ impl Replicated {
         if self.info(Freshness::Latest).await?.head == 0
             && let Some(at_us) = self.manager.last_loss().await
         {
-            self.skip(at_us, Ranges::new()).await?;
+            self.skip(at_us, Saved::default()).await?;
         }
         Ok(())
     }
@@ -104,20 +105,93 @@ pub(crate) fn decode_page(answer: Bytes) -> Option<RawPage> {
     Some(RawPage { events, next, head: u64::from_le_bytes(*head) })
 }
 
+/// A scope's group as it was at a cut. It answers what a backup reads.
+pub(crate) struct AtCut(pub(crate) Arc<dyn Pinned>);
+
+impl AtCut {
+    async fn ask(&self, question: Question) -> Result<Vec<u8>, EventError> {
+        Ok(self.0.query(encode(&question)).await.map_err(StoreError::Unavailable)?)
+    }
+
+    fn ask_for<T: DeserializeOwned>(&self, question: Question) -> Answer<'_, T> {
+        Box::pin(async {
+            postcard::from_bytes(&self.ask(question).await?).ok().ok_or_else(unreadable)
+        })
+    }
+}
+
+fn not_at_cut<'a, T>() -> Answer<'a, T> {
+    Box::pin(async {
+        Err(StoreError::Unusable("a backup does not send this request".to_owned()).into())
+    })
+}
+
+impl Backend for AtCut {
+    fn append(&self, _: AppendCommand) -> Answer<'_, Appended> {
+        not_at_cut()
+    }
+
+    fn read<'a>(&'a self, request: &'a ReadRequest, _: Freshness) -> Answer<'a, RawPage> {
+        let question = Question::Read(request.clone());
+        Box::pin(async { decode_page(self.ask(question).await?.into()).ok_or_else(unreadable) })
+    }
+
+    fn find<'a>(&'a self, _: &'a str) -> Answer<'a, Option<Event>> {
+        not_at_cut()
+    }
+
+    fn streams<'a>(&'a self, listing: &'a Listing) -> Answer<'a, Vec<StreamInfo>> {
+        self.ask_for(Question::Streams(listing.clone()))
+    }
+
+    fn cut(&self, _: Cut) -> Answer<'_, u64> {
+        not_at_cut()
+    }
+
+    fn info(&self, _: Freshness) -> Answer<'_, ScopeInfo> {
+        self.ask_for(Question::Info(None))
+    }
+
+    fn head_after(&self, _: u64) -> Answer<'_, u64> {
+        not_at_cut()
+    }
+
+    fn get<'a>(&'a self, keys: &'a [String], _: Freshness) -> Answer<'a, Vec<Option<Record>>> {
+        self.ask_for(Question::Get(keys.to_vec()))
+    }
+
+    fn scan<'a>(&'a self, listing: &'a Listing, _: Freshness) -> Answer<'a, Vec<Record>> {
+        self.ask_for(Question::Scan(listing.clone()))
+    }
+
+    fn commit<'a>(&'a self, _: &'a Commit) -> Answer<'a, bool> {
+        not_at_cut()
+    }
+}
+
 impl Backend for Replicated {
     fn is_recoverable(&self) -> bool {
         true
     }
 
-    fn skip(&self, at_us: u64, earlier: Ranges) -> Answer<'_, ()> {
+    fn origin(&self) -> Answer<'_, u64> {
+        Box::pin(async { Ok(self.client.group().history().await) })
+    }
+
+    fn skip(&self, at_us: u64, saved: Saved) -> Answer<'_, ()> {
         Box::pin(async move {
             let deadline = Instant::now() + REQUEST_TIMEOUT;
-            for command in raise(at_us, earlier) {
+            for command in raise(at_us, &saved) {
                 while let Err(error) =
                     Box::pin(self.client.group().command(&command, REQUEST_TIMEOUT)).await
                 {
                     match error {
                         _ if Instant::now() < deadline => sleep(REQUEST_TIMEOUT / 100).await,
+                        CommandError::TooNew { .. } if saved.is_cut => {
+                            let why =
+                                "new events would reuse positions: start and upgrade all members";
+                            return Err(StoreError::Unavailable(why.to_owned()).into());
+                        }
                         CommandError::TooNew { .. } => {
                             tracing::warn!(
                                 group = self.client.group().name(),

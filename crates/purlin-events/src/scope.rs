@@ -1,6 +1,10 @@
 //! The handle of one scope, and its access to records.
 
-use std::{fmt, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -14,7 +18,7 @@ use crate::{
     aggregate::Aggregates,
     backend::{Backend, Commit, Freshness, Listing, Record},
     capability::STORE,
-    follow::Head,
+    head::Head,
     limits::{VALUE_BYTES_MAX, check_size},
     store::Runtime,
 };
@@ -37,6 +41,8 @@ pub(crate) struct Shared {
     /// Notified when this node has changed a subscription.
     pub(crate) changed: Notify,
     pub(crate) aggregates: Aggregates,
+    /// The structs that this node's projections and process managers read, by the name of their type.
+    pub(crate) expected_types: parking_lot::RwLock<BTreeMap<&'static str, BTreeSet<&'static str>>>,
 }
 
 /// The size of a scope.
@@ -56,6 +62,7 @@ impl Scope {
             head: Head::default(),
             changed: Notify::new(),
             aggregates: Aggregates::default(),
+            expected_types: Default::default(),
         }))
     }
 
@@ -76,6 +83,7 @@ impl Scope {
     /// Waits briefly for the back end to open.
     #[purlin_macros::compiled_once]
     pub(crate) async fn backend(&self) -> Result<&dyn Backend, EventError> {
+        self.0.runtime.check_not_restoring(self.name())?;
         match self.0.backend.get() {
             Some(backend) => Ok(backend),
             None => Ok(self.0.backend.forward(|it| Box::pin(async move { Ok(it) })).await?),

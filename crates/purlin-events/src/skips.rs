@@ -33,6 +33,26 @@ pub(crate) struct Skips {
     pub(crate) ranges: Ranges,
 }
 
+/// The record [`KEY`] in a backup. Release 0.1.2 restores it as it is, so it is also valid as [`Skips`].
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Saved {
+    #[serde(flatten)]
+    pub(crate) skips: Skips,
+    /// How far the scope was ahead of the clock. A restore adds this to its time, because all restores of such a
+    /// scope would otherwise get the same floor.
+    #[serde(default)]
+    pub(crate) lead_us: u64,
+    /// Whether all members of the original cluster could skip positions. The restore then fails if it cannot.
+    #[serde(default)]
+    pub(crate) is_cut: bool,
+}
+
+/// Returns the position that belongs to a time.
+fn clock(at_us: u64) -> u64 {
+    // A clock that is far ahead must leave positions for later events.
+    ((at_us / 1_000).saturating_sub(CLOCK_START_MS) * POSITIONS_PER_MS).min(POSITION_MAX / 8 * 7)
+}
+
 impl Skips {
     /// Raises the floor above all positions that the scope can have reached at `at_us`. It depends on the
     /// time, so that two restores of one backup differ. A repeated call changes nothing.
@@ -43,14 +63,21 @@ impl Skips {
         {
             return;
         }
-        let clock = (at_us / 1_000).saturating_sub(CLOCK_START_MS) * POSITIONS_PER_MS;
-        // A clock that is far ahead must leave positions for later events.
-        let (clock, reached) = (clock.min(POSITION_MAX / 8 * 7), head.max(self.floor));
+        (self.floor, self.at_us) = (self.next_floor(head, at_us), at_us);
+    }
+
+    fn next_floor(&self, head: u64, at_us: u64) -> u64 {
+        let (clock, reached) = (clock(at_us), head.max(self.floor));
         // A floor far ahead of the clock would be above that of the next restore.
         let follows_clock = clock > reached.saturating_sub(SKIPPED_IF_AHEAD);
-        self.floor =
-            clock.max(reached + if follows_clock { SKIPPED_MIN } else { SKIPPED_IF_AHEAD });
-        self.at_us = at_us;
+        clock.max(reached + if follows_clock { SKIPPED_MIN } else { SKIPPED_IF_AHEAD })
+    }
+
+    /// Returns the record for a backup at `at_us`.
+    pub(crate) fn saved(self, head: u64, at_us: u64, is_cut: bool) -> Saved {
+        let lead = if head == 0 { 0 } else { self.next_floor(head, at_us) - clock(at_us) };
+        let lead_us = lead.div_ceil(POSITIONS_PER_MS) * 1_000;
+        Saved { skips: Self { ranges: self.ranges, ..Self::default() }, lead_us, is_cut }
     }
 
     pub(crate) fn add(&mut self, ranges: impl IntoIterator<Item = (u64, u64)>) {
@@ -120,6 +147,17 @@ mod tests {
     #[test]
     fn a_later_restore_of_one_backup_has_a_higher_floor() {
         assert_eq!(floor(5, &[YEAR_2027_US + 60_000_000]) - floor(5, &[YEAR_2027_US]), 6_000_000);
+    }
+
+    #[test]
+    fn two_restores_of_a_scope_that_is_ahead_of_the_clock_differ() {
+        for head in [0, 1_000_000, 1 << 40].map(|ahead| clock(YEAR_2027_US) + ahead) {
+            let lead_us = Skips::default().saved(head, YEAR_2027_US, true).lead_us;
+            let [first, second] =
+                [1, 2].map(|it| floor(head, &[YEAR_2027_US + it * 1_000_000 + lead_us]));
+            assert!(first > head + SKIPPED_MIN && second == first + 100_000, "{first} {second}");
+        }
+        assert_eq!(Skips::default().saved(5, YEAR_2027_US, true).lead_us, 0);
     }
 
     #[test]

@@ -8,13 +8,15 @@ use purlin_backend::{
     FirstUse, GroupClient, GroupManager, Record, StoreError, StoreKind, wait_after,
 };
 use purlin_core::{Clock, Rng};
+use purlin_host::cut::Cut;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     EventError, Scope,
     backend::Backend,
+    capability::backup::part_of,
     limits::{check_name, check_size},
-    replicated::Replicated,
+    replicated::{AtCut, Replicated},
     spread::Spread,
 };
 
@@ -58,6 +60,15 @@ pub(crate) struct Runtime {
     pub(crate) recoveries: Arc<std::sync::atomic::AtomicU64>,
     /// A scope with this text in its name accepts only imports.
     pub(crate) copy_mark: std::sync::OnceLock<&'static str>,
+    pub(crate) restoring: purlin_host::restoring::Restoring,
+}
+
+impl Runtime {
+    /// Fails if a restore has closed `scope`. The empty name stands for scopes that are not known yet.
+    pub(crate) fn check_not_restoring(&self, scope: &str) -> Result<(), StoreError> {
+        let refusal = self.restoring.refusal(|pending| pending.has(&part_of(scope)));
+        refusal.map_or(Ok(()), |why| Err(StoreError::Unavailable(why)))
+    }
 }
 
 type Opened = (Box<dyn Backend>, BoxFuture<'static, ()>);
@@ -92,21 +103,27 @@ impl EventStore {
     /// Returns the scope `name` if any node has used it. Does not create it.
     ///
     /// # Errors
-    /// The name is invalid, or the back end did not answer.
+    /// The name is invalid, the back end did not answer, or the scope is being restored.
     #[purlin_macros::compiled_once]
     pub async fn existing(&self, name: &str) -> Result<Option<Scope>, EventError> {
         check_name("scope", name)?;
+        self.0.runtime.check_not_restoring(name)?;
         let is_open = self.0.scopes.lock().contains_key(name);
-        let exists = is_open || self.scopes().await?.iter().any(|other| other == name);
+        let exists = is_open || Box::pin(self.names()).await?.iter().any(|other| other == name);
         Ok(exists.then(|| self.open(name)))
     }
 
     /// Lists the scopes that any node has used, in the order of their names.
     ///
     /// # Errors
-    /// The back end did not answer.
+    /// The back end did not answer, or all scopes are being restored.
     #[purlin_macros::compiled_once]
     pub async fn scopes(&self) -> Result<Vec<String>, EventError> {
+        self.0.runtime.check_not_restoring("")?;
+        self.names().await
+    }
+
+    pub(crate) async fn names(&self) -> Result<Vec<String>, EventError> {
         let mut names = match &self.0.source {
             Source::Missing => Vec::new(),
             Source::Replicated(manager) => Box::pin(manager.instances()).await?,
@@ -154,6 +171,54 @@ impl EventStore {
         scope
     }
 
+    /// Lists the scopes at `cut`, each with a handle that only reads.
+    #[cfg_attr(
+        not(feature = "postgres"),
+        expect(clippy::unused_async, reason = "only PostgreSQL is asked")
+    )]
+    pub(crate) async fn scopes_at(
+        &self,
+        cut: &Cut,
+    ) -> Result<Vec<(String, Result<Scope, String>)>, String> {
+        let mut backends = BTreeMap::<String, Result<Box<dyn Backend>, String>>::new();
+        match &self.0.source {
+            Source::Missing => {}
+            Source::Replicated(_) => {
+                let own = cut
+                    .names(Self::GROUP_PREFIX)
+                    .map(|it| (it.to_owned(), format!("{}{it}", Self::GROUP_PREFIX)));
+                let spread = purlin_shards::groups_at(cut, purlin_shards::Kind::Events).into_iter();
+                for (name, group) in
+                    own.chain(spread.filter_map(|(name, mut it)| Some((name, it.pop()?))))
+                {
+                    backends.insert(name, cut.store(&group).map(|it| Box::new(AtCut(it)) as _));
+                }
+            }
+            #[cfg(feature = "postgres")]
+            Source::Postgres(pool) => {
+                let pool = Arc::new(pool.at(cut.store_as(crate::postgres::SNAPSHOT)?));
+                for name in Box::pin(pool.scopes()).await.map_err(|error| error.to_string())? {
+                    let opened =
+                        Box::pin(crate::postgres::Postgres::open(Arc::clone(&pool), &name, None))
+                            .await;
+                    backends.insert(
+                        name,
+                        opened.map(|it| Box::new(it) as _).map_err(|it| it.to_string()),
+                    );
+                }
+            }
+        }
+        let scope = |name: &str, backend| {
+            let scope = Scope::new(name, self.0.kind, Arc::clone(&self.0.runtime));
+            scope.0.backend.set_store(backend);
+            scope
+        };
+        Ok(backends
+            .into_iter()
+            .map(|(name, it)| (name.clone(), it.map(|it| scope(&name, it))))
+            .collect())
+    }
+
     /// Opens the back end of `scope`, and then maintains it.
     async fn serve(self, scope: Scope) {
         let mut last_error = None;
@@ -189,7 +254,9 @@ impl EventStore {
             }
             #[cfg(feature = "postgres")]
             Source::Postgres(pool) => {
-                let backend = crate::postgres::Postgres::open(Arc::clone(pool), name).await?;
+                let restored_at = self.0.runtime.restoring.restored_at("events");
+                let backend =
+                    crate::postgres::Postgres::open(Arc::clone(pool), name, restored_at).await?;
                 Ok((Box::new(backend), Box::pin(async {})))
             }
         }

@@ -12,7 +12,7 @@ mod consumer;
 mod lane;
 mod operate;
 mod run;
-mod state;
+pub(crate) mod state;
 
 use std::time::Duration;
 

@@ -1,15 +1,18 @@
 //! Rust types as events, and upcasters for their earlier versions.
 
-use std::borrow::Cow;
-
+use purlin_core::event_types::{self, Linked};
+use purlin_host::deploy::Shape;
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::NewEvent;
+use crate::{EventError, NewEvent, Scope, event::body::Field};
 
 /// A Rust type that is stored as an event, in JSON. `#[purlin::event]` implements it.
 pub trait EventType: Serialize + DeserializeOwned {
     /// The stored type. It must never change.
     const NAME: &'static str;
+    /// The Rust path of a type whose name is only that of its struct. Another module may have a struct of that name.
+    #[doc(hidden)]
+    const PATH: Option<&'static str> = None;
     /// The conversions from schema version 1 to 2, from 2 to 3, and so on. Only add to the end.
     const UPCASTERS: &'static [Upcaster] = &[];
 
@@ -39,21 +42,51 @@ pub fn upcast<Old: DeserializeOwned, New: Serialize>(
     converted.map_err(|error| error.to_string())
 }
 
+/// Describes `E` for [`deploy::check`](purlin_host::deploy::check). A new upcaster permits any change.
+pub fn shape<E: EventType>() -> Shape {
+    Shape::json::<E>(&format!("event {}", E::NAME)).version(schema_of::<E>())
+}
+
 pub(crate) fn schema_of<E: EventType>() -> u32 {
     u32::try_from(E::UPCASTERS.len() + 1).expect("a type has few versions")
 }
 
 pub(crate) fn decode<E: EventType>(schema: u32, json: &[u8]) -> Result<E, String> {
-    let Some(upcasters) = (schema as usize).checked_sub(1).and_then(|at| E::UPCASTERS.get(at..))
-    else {
-        let known = schema_of::<E>();
-        return Err(format!("it has schema version {schema}, and this code knows 1 to {known}"));
-    };
-    let mut json = Cow::Borrowed(json);
-    for (from, upcaster) in (schema..).zip(upcasters) {
-        json = upcaster(&json).map_err(|why| format!("schema version {from}: {why}"))?.into();
-    }
+    let json = event_types::upcast(E::UPCASTERS, schema, json)?;
     serde_json::from_slice(&json).map_err(|error| error.to_string())
+}
+
+/// Returns the entry that `#[event]` links into the program.
+#[must_use]
+pub const fn linked<E: EventType>() -> Linked {
+    let labels = |json: &[u8]| {
+        let event = serde_json::from_slice::<E>(json).map_err(|error| error.to_string())?;
+        Ok((event.tags(), event.subject()))
+    };
+    Linked { name: E::NAME, rust_name: std::any::type_name::<E>, upcasters: E::UPCASTERS, labels }
+}
+
+impl Scope {
+    /// Notes that a reader on this node takes the events of the type `name` for the struct at `path`.
+    #[doc(hidden)]
+    pub fn expect_type(&self, name: &'static str, path: Option<&'static str>) {
+        if let Some(path) = path {
+            self.0.expected_types.write().entry(name).or_default().insert(path);
+        }
+    }
+
+    /// Refuses an event that this node's readers would all take for another struct.
+    pub(crate) fn check_type(&self, event: &NewEvent) -> Result<(), EventError> {
+        let Some((own, name)) = event.path.0.zip(event.text(Field::Kind)) else { return Ok(()) };
+        let expected = self.0.expected_types.read();
+        match expected.get(name).filter(|it| !it.contains(own)).and_then(|it| it.first()) {
+            Some(other) => Err(EventError::Invalid(format!(
+                "{own} and {other} are both stored as {name}, so a reader of one would get the other: give one \
+                 another name with `#[purlin::event(name = \"…\")]`, or state that name if they are one type"
+            ))),
+            None => Ok(()),
+        }
+    }
 }
 
 /// Returns `names`. In a constant, it does not compile if two are equal.

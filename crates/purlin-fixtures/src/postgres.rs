@@ -170,6 +170,28 @@ impl TestPostgres {
         }
     }
 
+    /// Copies the data, as a standby that receives nothing more. The server restarts.
+    pub async fn copy_to_standby(&mut self) {
+        self.crash().await;
+        let copied = self.command(Path::new("/bin/cp")).args(["-a", "data", "standby"]).status();
+        assert!(copied.expect("cp starts").success());
+        self.restart().await;
+    }
+
+    /// Replaces the server with the promoted copy of [`TestPostgres::copy_to_standby`], at the same address.
+    pub async fn fail_over(&mut self) {
+        self.crash().await;
+        let path = |name| self.dir.path().join(name);
+        fs::remove_dir_all(path("data")).expect("the directory is writable");
+        fs::rename(path("standby"), path("data")).expect("a standby was copied");
+        // A recovery from an archive ends as a promotion does, with the next timeline.
+        let settings = "restore_command = 'false'\nhot_standby = off\n";
+        fs::write(path("data/postgresql.auto.conf"), settings).expect("the file is writable");
+        fs::write(path("data/recovery.signal"), "").expect("the directory is writable");
+        drop(fs::remove_file(path("data/postmaster.pid")));
+        self.restart().await;
+    }
+
     fn url_of(&self, database: &str) -> String {
         format!("postgres://purlin:{}@{}/{database}", Self::PASSWORD, self.address)
     }

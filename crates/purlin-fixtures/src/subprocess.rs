@@ -75,13 +75,22 @@ fn run_child(mut command: Command, test: &str) {
 /// Blocks until every thread of process `pid` has stopped or exited. Sending SIGSTOP or SIGKILL
 /// returns earlier, while the process may still answer requests or hold its ports.
 pub fn wait_until_halted(pid: u32) {
-    let is_running = |thread: fs::DirEntry| {
-        let stat = fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
-        stat.rsplit_once(") ").is_some_and(|(_, state)| !state.starts_with(['T', 'Z', 'X']))
+    let state = |task: PathBuf| {
+        let stat = fs::read_to_string(task.join("stat")).unwrap_or_default();
+        stat.rsplit_once(") ").and_then(|(_, rest)| rest.chars().next())
     };
+    let process = PathBuf::from(format!("/proc/{pid}"));
     for _ in 0..TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
-        let Ok(threads) = fs::read_dir(format!("/proc/{pid}/task")) else { return };
-        if !threads.flatten().any(is_running) {
+        let Ok(mut threads) = fs::read_dir(process.join("task")) else { return };
+        let has_halted = match state(process.clone()) {
+            None => true,
+            Some('T') => threads.all(|it| it.is_ok_and(|it| state(it.path()) == Some('T'))),
+            // The list of threads ends early when one of them exits, so only their number is reliable.
+            Some('Z' | 'X') => fs::read_to_string(process.join("status"))
+                .map_or(true, |status| status.contains("\nThreads:\t1\n")),
+            Some(_) => false,
+        };
+        if has_halted {
             return;
         }
         thread::sleep(POLL_INTERVAL);

@@ -95,6 +95,12 @@ pub fn refused(error: &StateError) -> Problem {
             error.to_string(),
         )
         .with_field("keys", &error.to_string(), &format!("{max} keys")),
+        StateError::Restoring(why) => Problem::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "restore_unfinished",
+            "A restore has not ended",
+            why.clone(),
+        ),
         StateError::Leaving => Problem::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "draining",

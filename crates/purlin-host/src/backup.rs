@@ -2,7 +2,10 @@
 
 use std::fmt;
 
-use crate::{BoxFuture, BoxStream, Host};
+use crate::{
+    BoxFuture, BoxStream, Host,
+    cut::{Pinning, Source},
+};
 
 /// What a backup contains of one service.
 #[derive(Clone, Copy)]
@@ -35,14 +38,35 @@ pub trait BackupPart: Send + Sync {
     /// Returns the state as pages, each of about 1 MiB or less.
     ///
     /// A service without state must return no page: a restore uses this to tell whether the cluster
-    /// is empty. An error ends the backup.
+    /// is empty. An error ends the part, and makes the backup partial.
+    ///
+    /// It runs after the cut at which the backup reads Purlin's own data.
     fn export<'a>(&'a self, host: &'a Host) -> BoxStream<'a, Result<Page, BackupError>>;
+
+    /// Returns the part's stores that are not Raft groups, for a cut.
+    #[doc(hidden)]
+    fn pin(&self) -> Pinning<'_> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
+    /// Returns the selected pages of `source`, and reads nothing before they are polled. With `None`, the
+    /// backup calls [`BackupPart::export`] after its cut.
+    #[doc(hidden)]
+    fn export_from<'a>(&'a self, _source: &'a Source) -> Option<Pages<'a>> {
+        None
+    }
 
     /// Whether the part records how far other data was written, and so must be read before all other data.
     /// Its pages are then kept in memory, and restored in their usual order. Its first page is read again
     /// in its turn, and precedes the kept pages.
     fn is_read_first(&self) -> bool {
         false
+    }
+
+    /// Whether a restore would overwrite something with `page`. A store or a subscription that has only been created is no data.
+    #[doc(hidden)]
+    fn is_data(&self, _page: &Page) -> bool {
+        true
     }
 
     /// Writes one page durably. Pages arrive in the order of their export, and may come from an
@@ -53,6 +77,10 @@ pub trait BackupPart: Send + Sync {
     /// other error ends the restore.
     fn restore<'a>(&'a self, host: &'a Host, page: Page) -> BoxFuture<'a, Result<(), BackupError>>;
 }
+
+/// The pages of one part.
+#[doc(hidden)]
+pub type Pages<'a> = BoxStream<'a, Result<Page, BackupError>>;
 
 /// A piece of a service's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,4 +113,15 @@ pub enum BackupError {
     /// The data is invalid, too large or of an unknown version. Repeating does not help.
     #[error("{0}")]
     Refused(String),
+}
+
+impl BackupError {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unreadable(page: &Page) -> Self {
+        Self::Refused(format!(
+            "a page of format {} is damaged or from a newer release",
+            page.version
+        ))
+    }
 }

@@ -14,7 +14,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use purlin_core::{Incarnation, NodeName, WallTime, hlc::NodeTag};
+use purlin_core::{Fnv1a, Incarnation, NodeName, WallTime, hlc::NodeTag};
 use purlin_store::{
     Disk, DiskLock, LockError,
     disk::{self, Gate, Pace},
@@ -27,6 +27,7 @@ const LOCK: &str = "lock";
 const INCARNATION: &str = "incarnation";
 const HIGH_WATER: &str = "high_water";
 const WRITERS: &str = "writers";
+const ORIGIN: &str = "origin";
 /// A disk hangs if a small write takes this long. By then the node's clock refuses timestamps too.
 const HANGS_AFTER: Duration = Duration::from_secs(5);
 
@@ -321,6 +322,25 @@ impl DataDir {
             _ => true,
         };
         data.without_blocking(write).await.unwrap_or(true)
+    }
+
+    /// Returns a number that tells this directory from an earlier one at the same path. The first call stores `now`.
+    ///
+    /// # Errors
+    /// The file cannot be read or written.
+    #[doc(hidden)]
+    pub async fn origin(self: Arc<Self>, now: WallTime) -> Result<u64, String> {
+        static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+        let read = self.without_blocking(move |data| {
+            let _turn = ONE_AT_A_TIME.lock();
+            if let Some(origin) = data.number(ORIGIN)? {
+                return Ok(origin);
+            }
+            let path = Fnv1a::hash(data.path.as_os_str().as_encoded_bytes());
+            let origin = path.wrapping_add(now.as_millis());
+            data.replace(&data.path.join(ORIGIN), &format!("{origin}\n")).map(|()| origin)
+        });
+        read.await.ok_or("the node has stopped")?.map_err(|error| error.to_string())
     }
 
     /// Returns the text of the file `name`, or `None` if it does not exist.

@@ -20,6 +20,7 @@ use crate::{
     Alarm, Capability, DataDir, Objection,
     config::Settings,
     node::{Shared, Slot, Stage},
+    restoring::exempt,
 };
 
 /// Longer than an election, which a service may have to wait for.
@@ -142,7 +143,7 @@ impl Host {
     #[purlin_macros::compiled_once]
     pub async fn alarms(&self) -> Vec<Alarm> {
         let each = self.services().map(|(name, service)| async move {
-            timeout(ALARMS_WITHIN, service.alarms(self)).await.unwrap_or_else(|_| {
+            timeout(ALARMS_WITHIN, exempt(service.alarms(self))).await.unwrap_or_else(|_| {
                 let text = format!("{name} did not report its alarms within {ALARMS_WITHIN:?}");
                 vec![Alarm::warning("unresponsive", text)]
             })
@@ -152,7 +153,13 @@ impl Host {
         let (alarms, deleted) =
             futures_util::future::join(join_all(each.collect::<Vec<_>>()), deleted).await;
         let hang = self.data_dir().ok().and_then(|data| data.hang_alarm());
-        alarms.into_iter().flatten().chain(deleted.ok().flatten()).chain(hang).collect()
+        alarms
+            .into_iter()
+            .flatten()
+            .chain(deleted.ok().flatten())
+            .chain(hang)
+            .chain(self.restoring().alarm())
+            .collect()
     }
 
     /// Returns the objections of this node's services to a drain. Call it before a drain that your
@@ -160,7 +167,7 @@ impl Host {
     #[purlin_macros::compiled_once]
     pub async fn objections(&self) -> Vec<Objection> {
         let each = self.services().map(|(name, service)| async move {
-            timeout(OBJECTION_WITHIN, service.may_drain(self)).await.unwrap_or_else(|_| {
+            timeout(OBJECTION_WITHIN, exempt(service.may_drain(self))).await.unwrap_or_else(|_| {
                 let text = format!("{name} did not allow the drain within {OBJECTION_WITHIN:?}");
                 Err(Objection::new("unresponsive", text))
             })

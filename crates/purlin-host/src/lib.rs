@@ -19,6 +19,10 @@ mod alarm;
 mod backup;
 mod capability;
 pub mod config;
+#[doc(hidden)]
+pub mod contents;
+#[doc(hidden)]
+pub mod cut;
 mod data_dir;
 mod facts;
 #[doc(hidden)]
@@ -35,13 +39,19 @@ mod metric;
 #[doc(hidden)]
 pub mod node;
 mod reserved;
+#[doc(hidden)]
+pub mod restoring;
+#[doc(hidden)]
+pub mod selection;
 mod service;
 
 pub use futures_util::{future::BoxFuture, stream::BoxStream};
+#[doc(hidden)]
+pub use purlin_process::{deploy, shape};
 
 pub use self::{
     alarm::Alarm,
-    backup::{Backup, BackupError, BackupPart, Page},
+    backup::{Backup, BackupError, BackupPart, Page, Pages},
     capability::{BoxError, Capability, Grant},
     data_dir::{DataDir, DataDirError},
     facts::Facts,

@@ -25,7 +25,11 @@ use self::registration::Running;
 const FLUSH_WITHIN: Duration = Duration::from_millis(300);
 
 pub use self::registration::{Declaration, Registration, config_of};
-use crate::{Backup, BackupPart, BoxError, DataDir, Host, Reserved, StopPhase, config::Settings};
+use crate::{
+    Backup, BackupPart, BoxError, DataDir, Host, Reserved, StopPhase,
+    config::Settings,
+    restoring::{Restoring, exempt},
+};
 
 /// A scrape must succeed while a store is down. The gauges of its service are then stale.
 const METRICS_WITHIN: Duration = Duration::from_millis(500);
@@ -72,6 +76,7 @@ pub(crate) struct Shared {
     pub(crate) hlc: Arc<Hlc>,
     pub(crate) rng: Mutex<Rng>,
     pub(crate) processes: Processes,
+    pub(crate) restoring: Restoring,
     #[cfg(feature = "cluster")]
     pub(crate) transport: OnceLock<purlin_net::Transport>,
     #[cfg(feature = "cluster")]
@@ -154,6 +159,7 @@ impl Host {
             hlc: parts.hlc,
             rng: Mutex::new(parts.rng),
             processes: parts.processes,
+            restoring: Restoring::default(),
             #[cfg(feature = "cluster")]
             transport: OnceLock::new(),
             #[cfg(feature = "cluster")]
@@ -182,6 +188,8 @@ impl Host {
     #[purlin_macros::compiled_once]
     pub async fn start(&self) -> Result<(), Failure> {
         self.0.runtime.get_or_init(Handle::current);
+        #[cfg(feature = "cluster")]
+        self.follow_restores().map_err(|source| Failure { name: "restore", source })?;
         for slot in &self.0.slots {
             if slot.deferred.is_none() {
                 slot.start(self).await?;
@@ -301,7 +309,13 @@ impl Host {
 
     pub async fn refresh_metrics(&self) {
         let each = self.services().map(|(_, it)| timeout(METRICS_WITHIN, it.refresh_metrics(self)));
-        join_all(each.collect::<Vec<_>>()).await;
+        exempt(join_all(each.collect::<Vec<_>>())).await;
+    }
+
+    /// Returns the record of an unfinished restore.
+    #[must_use]
+    pub fn restoring(&self) -> &Restoring {
+        &self.0.restoring
     }
 
     /// Lists the started services in start order, each with its name.
@@ -336,6 +350,11 @@ impl Host {
                     );
                 }
             }
+        }
+        let method = crate::restoring::METHOD;
+        if !transport.authorizer().declare(method, crate::Grant::Operations.action(method)) {
+            let source = format!("the method {method} already has another grant").into();
+            return Err(Failure { name: "restore", source });
         }
         self.0.transport.get_or_init(|| transport.clone());
         Ok(())
@@ -374,7 +393,7 @@ impl Host {
 
         let mut facts = crate::Facts { node, is_collector };
         for (name, service) in self.services() {
-            if timeout(WITHIN, service.facts(self, &mut facts)).await.is_err() {
+            if timeout(WITHIN, exempt(service.facts(self, &mut facts))).await.is_err() {
                 tracing::warn!(capability = name, "timed out collecting facts for a review");
             }
         }

@@ -112,7 +112,7 @@ pub(crate) fn expand(
     match decorator {
         Decorator::Cached => cached(options, cache, function, &refuse),
         Decorator::Put | Decorator::Evict => {
-            Ok(update_after_success(decorator, options, cache, function))
+            Ok(update_afterwards(decorator, options, cache, function))
         }
     }
 }
@@ -202,9 +202,8 @@ fn cached(
     })
 }
 
-/// Generates `#[cache_put]` or `#[cache_evict]`: runs the function, and on success updates the
-/// cache.
-fn update_after_success(
+/// Generates `#[cache_put]` or `#[cache_evict]`: runs the function, and then updates the cache.
+fn update_afterwards(
     decorator: Decorator,
     options: &Options,
     cache: &Expr,
@@ -213,31 +212,36 @@ fn update_after_success(
     let ItemFn { attrs, vis, sig, block, .. } = function;
     let krate = &options.krate;
     let when = options.when.as_ref().map_or_else(|| quote!(true), |when| quote!(#when));
-    let (key, update) = match (decorator, &options.key) {
-        (Decorator::Put, key) => {
-            (quote!(#key), quote!(#krate::decorate::put(&__cache, __key, __value).await))
-        }
-        (_, Some(key)) => (quote!(#key), quote!(#krate::decorate::evict(&__cache, __key).await)),
-        (_, None) => (quote!(()), quote!(#krate::decorate::evict_all(&__cache).await)),
+    let (key, begin) = match &options.key {
+        Some(key) => (quote!(#key), quote!(of_key(&__cache, __key))),
+        None => (quote!(()), quote!(of_all(&__cache))),
     };
-    let value = match decorator {
-        Decorator::Put => quote!(__value),
-        Decorator::Cached | Decorator::Evict => quote!(_),
+    let (value, update) = match decorator {
+        Decorator::Put => (quote!(__value), quote!(put(__value))),
+        Decorator::Cached | Decorator::Evict => (quote!(_), quote!(evict())),
     };
     quote! {
         #(#attrs)*
         #vis #sig {
             // Evaluate the cache and the key first: the body may move the arguments they use.
-            let __target = if #when {
-                ::core::option::Option::Some((::core::clone::Clone::clone(&#cache), #key))
+            let __write = if #when {
+                let (__cache, __key) = (::core::clone::Clone::clone(&#cache), #key);
+                ::core::option::Option::Some(#krate::decorate::SourceWrite::#begin)
             } else {
                 ::core::option::Option::None
             };
             let __result = async move #block.await;
-            if let (::core::result::Result::Ok(#value), ::core::option::Option::Some((__cache, __key))) =
-                (&__result, __target)
-            {
-                #update;
+            // This gives the result its type, on which the choice of `is_unknown` depends.
+            if false {
+                return __result;
+            }
+            if let ::core::option::Option::Some(__write) = __write {
+                match &__result {
+                    ::core::result::Result::Ok(#value) => __write.#update.await,
+                    ::core::result::Result::Err(__error) => {
+                        __write.fail(#krate::decorate::Failure::new(__error).is_unknown());
+                    }
+                }
             }
             __result
         }

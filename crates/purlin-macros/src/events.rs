@@ -105,6 +105,7 @@ pub(crate) fn event(options: TokenStream, input: TokenStream) -> TokenStream {
     let options = Options::read(("event", "name tag subject upcast crate"), options, &mut errors);
     let (krate, ty) = (krate(&options, &mut errors), &item.ident);
     let name = options.text("name").unwrap_or_else(|| ty.unraw().to_string());
+    let path = options.text("name").is_none().then_some(&name).into_iter();
     let mut labels = |word| -> Vec<TokenStream> {
         options.values(word).filter_map(|value| errors.record(label(&item, value))).collect()
     };
@@ -116,6 +117,8 @@ pub(crate) fn event(options: TokenStream, input: TokenStream) -> TokenStream {
         #input
         impl #krate::EventType for #ty {
             const NAME: &'static str = #name;
+            #(const PATH: ::core::option::Option<&'static str> =
+                ::core::option::Option::Some(::core::concat!(::core::module_path!(), "::", #path));)*
             const UPCASTERS: &'static [#krate::Upcaster] =
                 &[#(|json| #krate::upcast(json, #upcasters)),*];
 
@@ -127,6 +130,7 @@ pub(crate) fn event(options: TokenStream, input: TokenStream) -> TokenStream {
                 ::core::option::Option::Some(#subject)
             })*
         }
+        #krate::link!(#krate::linked::<#ty>());
     }
 }
 

@@ -229,6 +229,11 @@ pub fn cached(options: TokenStream, function: TokenStream) -> TokenStream {
 /// async fn save(&self, cart: Cart) -> Result<Cart, sqlx::Error> { .. }
 /// ```
 ///
+/// If calls for one key overlap, on any nodes, the key is evicted instead, because the order of
+/// their writes is unknown. If the call is dropped, panics or returns a Purlin error with an unknown
+/// outcome, its write may still take effect. The key is then evicted at once, and again for 32 s.
+/// Any other error leaves the cache unchanged.
+///
 /// A cache error does not affect the function's result. If the put fails, the key is evicted so
 /// that the old value is not served. If that fails too, the error is logged and the old value
 /// remains until its TTL expires.

@@ -48,7 +48,8 @@ pub struct Capabilities(pub u64);
 
 impl Capabilities {
     /// The capabilities of this build.
-    pub const OURS: Self = Self(Self::FRAGMENTS | Self::SHORT_LEASES | Self::RECOVERIES);
+    pub const OURS: Self =
+        Self(Self::FRAGMENTS | Self::SHORT_LEASES | Self::RECOVERIES | Self::SHAPES);
     /// Support for messages larger than a frame.
     pub const FRAGMENTS: u64 = 1;
     /// In a hello with [`Purpose::Contact`], asks for a relay to [`Hello::expects`]. In that of a channel, says that
@@ -62,6 +63,9 @@ impl Capabilities {
     pub const RECOVERIES: u64 = 8;
     /// Set while members must refuse later incarnations of the sender.
     pub(crate) const KEEPS_NAME: u64 = 16;
+    /// Support for messages of processes that end with the fingerprint of their types.
+    #[doc(hidden)]
+    pub const SHAPES: u64 = 32;
 
     pub(crate) fn keeps_name(self) -> bool {
         self.0 & Self::KEEPS_NAME != 0

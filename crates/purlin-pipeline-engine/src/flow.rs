@@ -2,6 +2,8 @@
 
 use std::{fmt, sync::Arc};
 
+use purlin_core::event_types::Linked;
+
 use crate::{
     Failure, Input, Output, Pipeline, Route, Sink, Source,
     pipeline::{Lanes, Options},
@@ -15,11 +17,15 @@ pub struct Flow<T> {
     source: Arc<dyn Source>,
     steps: Vec<Arc<str>>,
     process: Box<dyn Process<T>>,
+    /// The event type that the first step takes.
+    input: Option<&'static Linked>,
 }
 
 impl<T: Input> Flow<T> {
     pub(crate) fn new(name: Arc<str>, source: Arc<dyn Source>) -> Self {
-        Self { name, source, steps: Vec::new(), process: Box::new(Decode) }
+        let input = T::event_type();
+        let process = Box::new(Decode(input.filter(|_| source.describe().kind == "events")));
+        Self { name, source, steps: Vec::new(), process, input }
     }
 }
 
@@ -55,10 +61,11 @@ impl<T: Send + 'static> Flow<T> {
         E: Into<Failure>,
         F: Future<Output = Result<Option<U>, E>> + Send + 'static,
     {
-        let (Self { name: pipeline, source, mut steps, process }, name) = (self, Arc::from(name));
+        let (Self { name: pipeline, source, mut steps, process, input }, name) =
+            (self, Arc::from(name));
         steps.push(Arc::clone(&name));
         let process = Box::new(Step { before: process, name, step: Arc::new(step) });
-        Flow { name: pipeline, source, steps, process }
+        Flow { name: pipeline, source, steps, process, input }
     }
 
     /// Writes every value to `sink`, whose route is named after its kind.
@@ -72,9 +79,9 @@ impl<T: Send + 'static> Flow<T> {
     /// Offers each value to every route. It is done when all that took it have written it, and filtered if
     /// none took it. Without any route, it is done after the last step.
     pub fn routes(self, routes: impl IntoIterator<Item = Route<T>>) -> Pipeline {
-        let Self { name, source, steps, process } = self;
+        let Self { name, source, steps, process, input } = self;
         let (routers, sinks): (Vec<_>, _) = routes.into_iter().map(Route::split).unzip();
-        let process = Arc::new(Routing { before: process, routers: routers.into() });
+        let process = Arc::new(Routing { before: process, routers: routers.into(), input });
         Pipeline {
             name,
             source,

@@ -3,12 +3,20 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use purlin_core::event_types::{Labels, Linked, upcast};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::Failure;
 
 /// The size of a message with its key and headers, in bytes. A larger one fails before the first step.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
+
+/// The headers that describe an event in the payload.
+const TYPE: &str = "event-type";
+const SCHEMA: &str = "event-schema";
+const TAG: &str = "event-tag";
+const SUBJECT: &str = "event-subject";
+const FORGOTTEN: &str = "event-forgotten";
 
 /// A payload with an optional key, id and headers. Cheap to clone. The pipeline changes none of its bytes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -133,6 +141,52 @@ impl Message {
         self.payload().len() + names + headers.sum::<usize>()
     }
 
+    /// Returns the schema version of the payload, if the headers say that it is an event of the type `kind`. For Purlin's
+    /// own crates.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn event_schema(&self, kind: &str) -> Option<u32> {
+        let schema =
+            self.header(SCHEMA).filter(|_| self.header(TYPE).is_some_and(|it| it == kind))?;
+        str::from_utf8(schema).ok()?.parse().ok()
+    }
+
+    /// Returns the tags and the subject in the headers. For Purlin's own crates.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn event_labels(&self) -> Labels {
+        let text = |value: &Bytes| String::from_utf8_lossy(value).into_owned();
+        let tags = self.headers().iter().filter(|(name, _)| name.eq_ignore_ascii_case(TAG));
+        (tags.map(|(_, tag)| text(tag)).collect(), self.header(SUBJECT).map(text))
+    }
+
+    /// Whether the payload is what remains of an event whose subject was forgotten. For Purlin's own crates.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_forgotten_event(&self) -> bool {
+        self.payload().is_empty() && self.header(FORGOTTEN).is_some()
+    }
+
+    /// Returns the message with the headers that describe its value after the upcasters of `event`.
+    pub(crate) fn upcast_as(&self, event: &Linked) -> Self {
+        let message = self.clone();
+        if self.event_schema(event.name).is_none_or(|it| it as usize == event.schema()) {
+            return message;
+        }
+        let others = message.retain_headers(|name| !name.eq_ignore_ascii_case(SCHEMA));
+        others.with_header(SCHEMA, event.schema().to_string())
+    }
+
+    /// Refuses the stored event of another type, even if it has the fields of `event`.
+    pub(crate) fn check_type(&self, event: &Linked) -> Result<(), Failure> {
+        self.header(TYPE).filter(|kind| **kind != event.name).map_or(Ok(()), |kind| {
+            let (kind, name) = (String::from_utf8_lossy(kind), event.name);
+            Err(Failure::rejected(format!(
+                "the event has the type {kind:?}, not {name}: narrow the source's query"
+            )))
+        })
+    }
+
     fn change(mut self, change: impl FnOnce(&mut Parts)) -> Self {
         change(Arc::make_mut(&mut self.0));
         self
@@ -146,6 +200,13 @@ pub trait Input: Sized + Send + 'static {
     /// # Errors
     /// The message is not a value of this type.
     fn decode(message: &Message) -> Result<Self, Failure>;
+
+    /// Returns the event type as which the payload is read.
+    #[doc(hidden)]
+    #[must_use]
+    fn event_type() -> Option<&'static Linked> {
+        None
+    }
 }
 
 /// What a sink takes: a [`Message`], or any type that becomes its payload as JSON.
@@ -177,12 +238,29 @@ impl<T: Input> Input for Received<T> {
     fn decode(message: &Message) -> Result<Self, Failure> {
         Ok(Self { value: T::decode(message)?, message: message.clone() })
     }
+
+    fn event_type() -> Option<&'static Linked> {
+        T::event_type()
+    }
 }
 
 impl<T: DeserializeOwned + Send + 'static> Input for T {
     fn decode(message: &Message) -> Result<Self, Failure> {
-        serde_json::from_slice(message.payload())
-            .map_err(|why| Failure::rejected(format!("cannot decode the payload: {why}")))
+        let refuse = |why| Failure::rejected(format!("cannot decode the payload: {why}"));
+        let stored = Linked::of::<T>().and_then(|it| Some((it, message.event_schema(it.name)?)));
+        let json = match stored {
+            Some((event, schema)) => upcast(event.upcasters, schema, message.payload())
+                .map_err(|why| refuse(format!("{}: {why}", event.name)))?,
+            None => message.payload()[..].into(),
+        };
+        serde_json::from_slice(&json).map_err(|why| match message.header(FORGOTTEN) {
+            Some(_) => refuse("the subject of the event was forgotten".to_owned()),
+            None => refuse(why.to_string()),
+        })
+    }
+
+    fn event_type() -> Option<&'static Linked> {
+        Linked::of::<T>()
     }
 }
 
@@ -202,6 +280,23 @@ impl<T: Serialize> Output for T {
     fn encode(&self, source: &Message) -> Result<Message, Failure> {
         let payload = serde_json::to_vec(self)
             .map_err(|why| Failure::rejected(format!("cannot encode the value: {why}")))?;
-        Ok(source.clone().with_payload(payload))
+        let message = source.clone().with_payload(payload);
+        let Some(event) = Linked::of::<T>() else { return Ok(message) };
+        let (tags, subject) = (event.labels)(message.payload()).map_err(|why| {
+            Failure::rejected(format!(
+                "cannot write {} as JSON and read it back: {why}",
+                event.name
+            ))
+        })?;
+        let headers =
+            [(TYPE, event.name.to_owned()), (SCHEMA, event.schema().to_string())].into_iter();
+        let headers = headers
+            .chain(tags.into_iter().map(|it| (TAG, it)))
+            .chain(subject.map(|it| (SUBJECT, it)));
+        let is_kept = |name: &str| {
+            ![TYPE, SCHEMA, TAG, SUBJECT].iter().any(|it| it.eq_ignore_ascii_case(name))
+        };
+        Ok(headers
+            .fold(message.retain_headers(is_kept), |it, (name, value)| it.with_header(name, value)))
     }
 }

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use purlin_core::event_types::Linked;
 use tokio::time::{Instant, timeout};
 
 use crate::{
@@ -50,11 +51,14 @@ impl<T> Started<T> {
     }
 }
 
-pub(crate) struct Decode;
+/// Has the event type of the input, if the source is an event store. The headers of other sources may be stale.
+pub(crate) struct Decode(pub(crate) Option<&'static Linked>);
 
 impl<T: Input> Process<T> for Decode {
     fn start(&self, message: &Message, _: &TimeLimit) -> Started<T> {
-        Started::Ended(T::decode(message).map(Some).map_err(|it| it.in_step(&"decode".into())))
+        let value =
+            self.0.map_or(Ok(()), |it| message.check_type(it)).and_then(|()| T::decode(message));
+        Started::Ended(value.map(Some).map_err(|it| it.in_step(&"decode".into())))
     }
 }
 
@@ -109,11 +113,17 @@ fn start_step<U, E: Into<Failure>>(
 pub(crate) struct Routing<T> {
     pub(crate) before: Box<dyn Process<T>>,
     pub(crate) routers: Arc<[Router<T>]>,
+    /// The event type that the first step takes.
+    pub(crate) input: Option<&'static Linked>,
 }
 
 impl<T: Send + 'static> Dispatch for Routing<T> {
     fn start(&self, message: &Message, limit: &TimeLimit, spare: &mut Routes) -> Started<Routes> {
-        match self.before.start(message, limit) {
+        let started = self.before.start(message, limit);
+        // The routes replace the payload, and keep the headers.
+        let upcast = self.input.map(|it| message.upcast_as(it));
+        let message = upcast.as_ref().unwrap_or(message);
+        match started {
             Started::Ended(Ok(Some(value))) => {
                 Started::Ended(route(&self.routers, &value, message, std::mem::take(spare)))
             }

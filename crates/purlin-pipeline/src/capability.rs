@@ -1,6 +1,6 @@
 //! Pipelines as a capability of a node. It has no task, file or group until a pipeline starts.
 
-mod backup;
+pub(crate) mod backup;
 pub(crate) mod monitor;
 
 use std::{

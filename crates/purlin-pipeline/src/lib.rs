@@ -25,6 +25,8 @@ mod store;
 pub use purlin_connectors::*;
 pub use purlin_pipeline_engine::*;
 
+#[doc(hidden)]
+pub use self::capability::backup::read_page as read_backup_page;
 pub use self::{
     audit::{Audit, MissingRange, PartitionAudit, Verdict},
     capability::{PipelinesCapability, PipelinesService},

@@ -12,7 +12,7 @@ use purlin_core::{backoff::Backoff, watch};
 use purlin_host::DataDir;
 use purlin_pipeline_engine::runner::{self, Change, Context, Runner};
 use ring::digest::{SHA256, digest};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_util::{
     sync::{CancellationToken, DropGuard},
     task::AbortOnDropHandle,
@@ -21,6 +21,7 @@ use tokio_util::{
 use crate::{
     BoxFuture, DeadLetter, Failure, Ledger, Limits, MissingRange, Pipeline, PipelineError,
     SinkInfo, State, Status,
+    capability::backup::PART,
     capability::monitor::{Published, set_gauges},
     error::Result,
     leases::PartLeases,
@@ -145,16 +146,25 @@ impl Run {
     async fn keep_reloading(&self) {
         let mut retry = RELOAD_RETRY;
         loop {
+            let restoring = self.store.storage.restoring();
+            let is_held = restoring.holds(PART);
             let error = self.reload().await.err();
             let is_registered = *self.store.is_registered.borrow();
             self.store.seen.lock().error = error.filter(|_| !is_registered);
-            sleep(if is_registered { RELOAD_EVERY } else { retry.advance() }).await;
+            let pause = if is_registered { RELOAD_EVERY } else { retry.advance() };
+            timeout(pause, restoring.wait_for(PART, !is_held)).await.ok();
         }
     }
 
     /// Registers the pipeline if necessary, and applies its stored limits.
     pub(crate) async fn reload(&self) -> Result<()> {
         let mut applied = self.applied.lock().await;
+        let is_held = self.store.storage.restoring().holds(PART);
+        // The store is closed during a restore, so the stored limits cannot be read.
+        if let Some(limits) = applied.as_mut().filter(|it| is_held && !it.is_paused) {
+            limits.is_paused = true;
+            self.runner.set_limits(*limits).await.ok_or_else(stopped)?;
+        }
         let store = self.store.storage.create().await?;
         let row = match store.pipeline(&self.store.name).await?.filter(|_| applied.is_some()) {
             Some(row) => row,
@@ -164,7 +174,7 @@ impl Run {
             }
         };
         let mut limits = row.overrides.apply(self.limits);
-        limits.is_paused = row.is_paused;
+        limits.is_paused = row.is_paused || self.store.storage.restoring().holds(PART);
         if *applied != Some(limits) {
             limits.check().map_err(PipelineError::Unusable)?;
             self.runner.set_limits(limits).await.ok_or_else(stopped)?;

@@ -93,6 +93,15 @@ impl Storage {
         Self { clock, config, tables, opened: Reopened::new(|it| it.pipelines.is_lost()) }
     }
 
+    /// Returns the store as a backup reads it.
+    pub(crate) fn at(&self, source: &purlin_host::cut::Source) -> Self {
+        Self::new(self.tables.at(source), Arc::clone(&self.clock), self.config)
+    }
+
+    pub(crate) fn restoring(&self) -> &purlin_host::restoring::Restoring {
+        self.tables.restoring()
+    }
+
     /// Whether all members use the same store.
     pub(crate) fn is_shared(&self) -> bool {
         self.tables.store() == "replicated"

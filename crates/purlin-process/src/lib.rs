@@ -70,12 +70,14 @@
 //! - [`system`]: all [`Processes`] of a node; [`registry`]: their names; [`introspect`]: listings
 //! - [`supervisor`]: restarting failed processes
 //! - [`visit`]: a closure as a message
-//! - [`remote`], [`address`]: the interface to processes on other nodes
+//! - [`remote`], [`address`]: the interface to processes on other nodes; `shape`: their messages between two releases
+//! - [`deploy`]: a test that finds an unsafe change of a type
 
 pub mod address;
 pub mod call;
 pub mod context;
 pub mod deadline;
+pub mod deploy;
 mod deprecated;
 pub mod error;
 pub mod exit;
@@ -88,6 +90,8 @@ pub mod message;
 pub mod process;
 pub mod registry;
 pub mod remote;
+#[doc(hidden)]
+pub mod shape;
 mod small_map;
 pub mod supervisor;
 pub mod system;

@@ -2,7 +2,8 @@
 //!
 //! This crate does no network I/O. The sending side of a transport implements [`RemoteTarget`], and
 //! the receiving side calls [`Processes::deliver`](crate::Processes::deliver). On the wire, a
-//! message is a [`MessageKind`](crate::MessageKind) and postcard bytes. The connection's reader
+//! message is a [`MessageKind`](crate::MessageKind) and postcard bytes, which end with the
+//! fingerprint of its types. The connection's reader
 //! task decodes a reply directly into the slot of the pending call, so a reply wakes only the
 //! caller's task.
 

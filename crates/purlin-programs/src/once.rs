@@ -113,8 +113,9 @@ impl ExecArgs {
             .await
     }
 
-    /// `copies` receive standard output and standard error.
-    async fn run_with(
+    /// `copies` receive standard output and standard error. For Purlin's own crates.
+    #[doc(hidden)]
+    pub async fn run_with(
         &self,
         variables: &[(&str, String)],
         pause_max: Duration,

@@ -3,7 +3,8 @@
 use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
-use purlin_core::{HlcTimestamp, NodeId};
+use purlin_core::{HlcTimestamp, NodeId, text::parse_hex};
+use purlin_host::shape::{Trailer, portable};
 
 use crate::topic::Topic;
 
@@ -22,6 +23,9 @@ pub const CONTENT_TYPE: &str = "content-type";
 /// The header that holds the conflation key. A conflating subscription keeps only the newest
 /// message per key.
 pub const KEY: &str = "key";
+
+/// The header that describes the type of a typed payload.
+pub(crate) const SHAPE: &str = "purlin-shape";
 
 /// A message to publish: a payload and, optionally, a few small headers.
 ///
@@ -63,8 +67,24 @@ impl Publication {
     /// Adds a header, or replaces the one of that name. Bounds are checked when publishing.
     #[must_use]
     pub fn header(mut self, name: &str, value: &str) -> Self {
-        self.headers.set(name, value);
+        // A program may copy the headers of a message of another type.
+        if name != SHAPE || self.headers.get(SHAPE).is_none() {
+            self.headers.set(name, value);
+        }
+        if self.headers.check().is_err() {
+            self.move_shape_into_payload();
+        }
         self
+    }
+
+    /// Leaves all space for headers to the program.
+    fn move_shape_into_payload(&mut self) {
+        if let Some(signature) = self.headers.get(SHAPE).and_then(parse_hex) {
+            self.headers.0.retain(|(name, _)| **name != *SHAPE);
+            if Trailer::of(&self.payload).is_none() {
+                self.payload = portable::with_signature(self.payload.to_vec(), &signature).into();
+            }
+        }
     }
 
     /// The payload.

@@ -9,12 +9,14 @@ use std::{
 };
 
 use futures_util::Stream;
+use purlin_core::text::{hex, parse_hex};
+use purlin_host::shape::{self, Signature, portable};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     delivery::{Delivery, Published},
     error::{PublishError, SubscribeError},
-    message::Publication,
+    message::{Publication, SHAPE},
     options::SubscribeOptions,
     pubsub::TopicHandle,
     queue::Closed,
@@ -28,11 +30,13 @@ pub use crate::deprecated::NotA;
 /// The content type of typed payloads.
 pub const POSTCARD: &str = "application/postcard";
 
+/// A longer signature would fill the headers, so the description then follows the postcard.
+const HEADER_SIGNATURE_BYTES_MAX: usize = 384;
+
 /// A topic that carries values of `T`, encoded with postcard.
 ///
-/// Publisher and subscriber must agree on `T`. Postcard encodes no field names, so adding or
-/// reordering a field breaks compatibility. Publish JSON bytes if other releases or languages must
-/// read the values.
+/// Each message describes its type. A subscriber with another type reads it by the names of fields and
+/// variants, and gets a [`PayloadError`] if a value would change. Publish JSON bytes for other languages.
 pub struct TypedTopic<T> {
     topic: TopicHandle,
     value: PhantomData<fn() -> T>,
@@ -58,11 +62,21 @@ impl<T: Serialize + DeserializeOwned> TypedTopic<T> {
     /// # Errors
     /// [`PublishError::Encode`].
     pub fn encode(&self, value: &T) -> Result<Publication, PublishError> {
-        let bytes = postcard::to_stdvec(value).map_err(|error| PublishError::Encode {
-            topic: self.topic.topic().to_string(),
-            reason: error.to_string(),
-        })?;
-        Ok(Publication::new(bytes).content_type(POSTCARD))
+        let own = Signature::of::<T, ()>();
+        let (signature, typed) = (own.encoded(), |it| Publication::new(it).content_type(POSTCARD));
+        match portable::plain(value, own) {
+            Some(bytes) if signature.len() <= HEADER_SIGNATURE_BYTES_MAX => {
+                Ok(typed(bytes).header(SHAPE, &hex(signature)))
+            }
+            // Names take several times the space of the postcard.
+            Some(bytes) if bytes.len() * 4 > signature.len() => {
+                Ok(typed(portable::with_signature(bytes, signature)))
+            }
+            _ => portable::with_names(value).map(typed).map_err(|error| PublishError::Encode {
+                topic: self.topic.topic().to_string(),
+                reason: error.to_string(),
+            }),
+        }
     }
 
     /// As [`crate::PubSub::publish`].
@@ -177,8 +191,13 @@ impl<T: DeserializeOwned> Stream for TypedSubscription<T> {
     }
 }
 
+fn read<T: DeserializeOwned>(delivery: &Delivery) -> Result<T, shape::Error> {
+    let signature = delivery.headers().get(SHAPE).map(|it| parse_hex(it).unwrap_or_default());
+    portable::read(delivery.payload(), signature.as_deref())
+}
+
 fn decode<T: DeserializeOwned>(delivery: Delivery) -> Result<(T, Delivery), PayloadError> {
-    match postcard::from_bytes(delivery.payload()) {
+    match read(&delivery) {
         Ok(value) => Ok((value, delivery)),
         Err(error) => Err(PayloadError {
             expected: std::any::type_name::<T>(),

@@ -18,6 +18,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 #[doc(hidden)]
 #[expect(deprecated, reason = "re-exports former names")]
 pub use crate::deprecated::Written;
+use crate::renumber::{self, NewDot, Renumber as _, Shares, Visit};
 
 /// A value with its write timestamp and, if it is ephemeral, its expiry time.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -53,12 +54,11 @@ fn dot_of(counter: u64, written: &StampedValue) -> Dot<NodeTag> {
     Dot { node: written.at.node(), counter }
 }
 
-/// Generates the code that treats all kinds alike. Each row gives a kind's name and the part of a
-/// cell that stores it.
+/// Generates [`Kind`]. Each row gives a variant and its name.
 macro_rules! kinds {
     ($(
         $(#[doc = $doc:literal])*
-        $kind:ident = $word:literal $(, $part:ident: $store:ty)?;
+        $kind:ident = $word:literal;
     )*) => {
         /// The kinds of value a key or a name may hold.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -79,54 +79,79 @@ macro_rules! kinds {
                 }
             }
         }
+    };
+}
 
-        /// One dot store for each kind that a cell can hold.
+/// Generates the code that treats all parts alike. Each row gives a part's variant in the encoding, its kind and its
+/// store. Only append rows, because the encoding numbers them.
+macro_rules! parts {
+    ($($variant:ident of $kind:ident, $part:ident: $store:ty;)*) => {
+        /// The dot stores of a cell.
         #[derive(Debug, Clone, PartialEq, Eq, Default)]
         pub(crate) struct Parts {
-            $($(pub(crate) $part: $store,)?)*
+            $(pub(crate) $part: $store,)*
         }
 
         /// A part to serialize. Empty parts are omitted.
         #[derive(Serialize)]
         enum PartOut<'a> {
-            $($($kind(&'a $store),)?)*
+            $($variant(&'a $store),)*
         }
 
         /// A deserialized part.
         #[derive(Deserialize)]
         enum PartIn {
-            $($($kind($store),)?)*
+            $($variant($store),)*
         }
 
         impl Parts {
-            /// Returns a copy that contains only the part for `kind`.
+            /// Returns a copy that contains only the parts for `kind`.
             fn only(&self, kind: Kind) -> Self {
                 let mut only = Self::default();
-                match kind {
-                    $(Kind::$kind => { $(only.$part = self.$part.clone();)? })*
-                }
+                $(
+                    if kind == Kind::$kind {
+                        only.$part = self.$part.clone();
+                    }
+                )*
                 only
             }
 
-            fn kinds(&self) -> Vec<Kind> {
+            /// Returns the kind of each part that is not empty.
+            fn held(&self) -> Vec<Kind> {
                 let mut kinds = Vec::new();
-                $($(
+                $(
                     if !DotStore::<NodeTag>::is_empty(&self.$part) {
                         kinds.push(Kind::$kind);
                     }
-                )?)*
+                )*
                 kinds
+            }
+
+            fn kinds(&self) -> Vec<Kind> {
+                let mut kinds = self.held();
+                kinds.sort_unstable();
+                kinds.dedup();
+                kinds
+            }
+
+            /// Replaces each dot outside the text with a `new` one.
+            pub(crate) fn renumbered(&self, new: &mut NewDot<'_>) -> Self {
+                Self { $($part: self.$part.renumbered(new),)* }
+            }
+
+            pub(crate) fn leaves(&self, visit: &mut Visit<'_>) {
+                $(self.$part.leaves(visit);)*
             }
         }
 
         impl Serialize for Parts {
             fn serialize<S: Serializer>(&self, output: S) -> Result<S::Ok, S::Error> {
                 let mut parts = Vec::new();
-                $($(
+                $(
                     if !DotStore::<NodeTag>::is_empty(&self.$part) {
-                        parts.push(PartOut::$kind(&self.$part));
+                        parts.push(PartOut::$variant(&self.$part));
                     }
-                )?)*
+                )*
                 parts.serialize(output)
             }
         }
@@ -139,13 +164,13 @@ macro_rules! kinds {
                 let mut held: Vec<Kind> = Vec::new();
                 for part in Vec::<PartIn>::deserialize(input)? {
                     match part {
-                        $($(PartIn::$kind($part) => {
+                        $(PartIn::$variant($part) => {
                             held.push(Kind::$kind);
                             parts.$part = $part;
-                        })?)*
+                        })*
                     }
                 }
-                if parts.kinds() == held {
+                if parts.held() == held {
                     Ok(parts)
                 } else {
                     Err(serde::de::Error::custom("duplicate or unsorted parts in a cell"))
@@ -155,11 +180,11 @@ macro_rules! kinds {
 
         impl DotStore<NodeTag> for Parts {
             fn is_empty(&self) -> bool {
-                true $($(&& DotStore::<NodeTag>::is_empty(&self.$part))?)*
+                true $(&& DotStore::<NodeTag>::is_empty(&self.$part))*
             }
 
             fn dots(&self, visit: &mut dyn FnMut(&Dot<NodeTag>)) {
-                $($(self.$part.dots(visit);)?)*
+                $(self.$part.dots(visit);)*
             }
 
             fn join(
@@ -169,7 +194,7 @@ macro_rules! kinds {
                 theirs: &impl DotLookup<NodeTag>,
                 scope: Scope,
             ) {
-                $($(self.$part.join(ours, &other.$part, theirs, scope);)?)*
+                $(self.$part.join(ours, &other.$part, theirs, scope);)*
             }
 
             fn join_reporting(
@@ -180,7 +205,7 @@ macro_rules! kinds {
                 scope: Scope,
                 report: &mut dyn FnMut(DotChange, &Dot<NodeTag>),
             ) {
-                $($(self.$part.join_reporting(ours, &other.$part, theirs, scope, report);)?)*
+                $(self.$part.join_reporting(ours, &other.$part, theirs, scope, report);)*
             }
 
             fn merge(
@@ -189,11 +214,11 @@ macro_rules! kinds {
                 other: &Self,
                 theirs: &impl DotLookup<NodeTag>,
             ) {
-                $($(self.$part.merge(ours, &other.$part, theirs);)?)*
+                $(self.$part.merge(ours, &other.$part, theirs);)*
             }
 
             fn emptied(&self) -> Self {
-                Self { $($($part: DotStore::<NodeTag>::emptied(&self.$part),)?)* }
+                Self { $($part: DotStore::<NodeTag>::emptied(&self.$part),)* }
             }
         }
     };
@@ -201,32 +226,48 @@ macro_rules! kinds {
 
 kinds! {
     /// A last-writer-wins register, ordered by hybrid logical time.
-    Register = "register", register: DotFun<NodeTag, StampedValue>;
+    Register = "register";
     /// A register that keeps all concurrent values.
-    MultiValue = "multi_value", multi_value: DotFun<NodeTag, Bytes>;
+    MultiValue = "multi_value";
     /// A counter that can be incremented and decremented.
-    Counter = "counter", counter: DotFun<NodeTag, i64>;
+    Counter = "counter";
     /// A set in which an add wins over a concurrent remove.
-    Set = "set", set: DotMap<Bytes, DotSet<NodeTag>>;
+    Set = "set";
     /// Fields with values, each like a register; an update wins over a concurrent remove.
-    Map = "map", map: DotMap<Bytes, DotFun<NodeTag, StampedValue>>;
+    Map = "map";
     /// A grow-only counter.
-    GrowCounter = "grow_counter", grow_counter: DotFun<NodeTag, u64>;
+    GrowCounter = "grow_counter";
     /// A counter that can be reset to zero. Concurrent increments survive the reset.
-    ResettableCounter = "resettable_counter", resettable_counter: Accounts<NodeTag>;
+    ResettableCounter = "resettable_counter";
     /// A grow-only set. Each element is stored under its own key.
     GrowSet = "grow_set";
     /// A set in which a remove wins over a concurrent add. Each element is stored under its own
     /// key.
     RemoveWinsSet = "remove_wins_set";
     /// A switch in which enabling wins over concurrent disabling.
-    EnableWins = "enable_wins", enable_wins: DotSet<NodeTag>;
+    EnableWins = "enable_wins";
     /// A switch in which disabling wins over concurrent enabling.
-    DisableWins = "disable_wins", disable_wins: Switch<NodeTag>;
+    DisableWins = "disable_wins";
     /// Nested maps. An update wins over a concurrent remove of any enclosing map.
-    NestedMap = "nested_map", nested_map: NestedMap<NodeTag, Bytes, StampedValue>;
+    NestedMap = "nested_map";
     /// Text that can be edited concurrently.
-    Text = "text", text: TextStore<NodeTag>;
+    Text = "text";
+}
+
+parts! {
+    Register of Register, register: DotFun<NodeTag, StampedValue>;
+    MultiValue of MultiValue, multi_value: DotFun<NodeTag, Bytes>;
+    Counter of Counter, counter: DotFun<NodeTag, i64>;
+    Set of Set, set: DotMap<Bytes, DotSet<NodeTag>>;
+    Map of Map, map: DotMap<Bytes, DotFun<NodeTag, StampedValue>>;
+    GrowCounter of GrowCounter, grow_counter: DotFun<NodeTag, u64>;
+    ResettableCounter of ResettableCounter, resettable_counter: Accounts<NodeTag>;
+    EnableWins of EnableWins, enable_wins: DotSet<NodeTag>;
+    DisableWins of DisableWins, disable_wins: Switch<NodeTag>;
+    NestedMap of NestedMap, nested_map: NestedMap<NodeTag, Bytes, StampedValue>;
+    Text of Text, text: TextStore<NodeTag>;
+    RestoredCounter of Counter, restored_counter: Shares<i64>;
+    RestoredGrowCounter of GrowCounter, restored_grow_counter: Shares<u64>;
 }
 
 impl fmt::Display for Kind {
@@ -461,7 +502,7 @@ impl Cell {
         }
     }
 
-    fn into_parts(self) -> Parts {
+    pub(crate) fn into_parts(self) -> Parts {
         match self.0.map(Arc::unwrap_or_clone) {
             None => Parts::default(),
             Some(Repr::One(counter, written)) => {
@@ -526,13 +567,13 @@ impl Cell {
 
     /// Returns all concurrent values of the multi-value register.
     pub fn values(&self) -> impl Iterator<Item = &Bytes> {
-        self.parts().into_iter().flat_map(|parts| parts.multi_value.values())
+        self.parts().into_iter().flat_map(|parts| renumber::values(&parts.multi_value))
     }
 
     /// The counter's value; wide enough not to overflow.
     #[must_use]
     pub fn count(&self) -> i128 {
-        self.parts().map_or(0, |parts| counter::counts(&parts.counter).map(i128::from).sum())
+        self.parts().map_or(0, |parts| renumber::total(&parts.counter, &parts.restored_counter))
     }
 
     /// The set's elements, in order.
@@ -562,7 +603,8 @@ impl Cell {
     /// Returns the value of the grow-only counter.
     #[must_use]
     pub fn grow_count(&self) -> u128 {
-        self.parts().map_or(0, |parts| counter::counts(&parts.grow_counter).map(u128::from).sum())
+        self.parts()
+            .map_or(0, |parts| renumber::total(&parts.grow_counter, &parts.restored_grow_counter))
     }
 
     /// The value of the resettable counter: what was added since the last reset, net.
@@ -650,6 +692,8 @@ impl Cell {
         let elements = parts.set.sum(|element, _| bytes(element.len())).bytes;
         let numbers = parts.counter.values().count()
             + parts.grow_counter.values().count()
+            + 3 * parts.restored_counter.values().count()
+            + 3 * parts.restored_grow_counter.values().count()
             + 4 * parts.resettable_counter.len();
         values + written + elements + fields.bytes + paths.bytes + parts.text.bytes() + 8 * numbers
     }

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use purlin_core::{HlcTimestamp, WallTime};
 use purlin_crdt::{
-    DotFun, DotStore as _, Dots, TextError,
+    DotFun, DotStore as _, Dots,
     mutator::{
         self, assign,
         counter::{Accounts, Addition, set_count},
@@ -71,7 +71,7 @@ impl ReplicaSet {
     ///
     /// # Errors
     /// [`StateError`]. A value that one node could not have written, such as a counter beyond 64
-    /// bits or a text beyond 1 MiB, is refused without a change. After other errors the key may be
+    /// bits, is refused without a change. After other errors the key may be
     /// partly imported. Repeating the import on the same node is safe.
     pub fn import(&self, entry: &ExportedEntry) -> Result<bool, StateError> {
         if entry.is_expired(self.clock().wall()) {
@@ -85,7 +85,7 @@ impl ReplicaSet {
         {
             self.remove(entry.key.clone())?;
         }
-        for item in &entry.items {
+        for item in entry.items.iter().flat_map(Item::pieces) {
             self.write(entry.key.clone(), |store, slot| item.clone().write(store, slot, at))?;
         }
         Ok(true)
@@ -93,6 +93,28 @@ impl ReplicaSet {
 }
 
 impl ExportedEntry {
+    /// Whether an import certainly leaves an equal entry: its value neither expires nor is empty.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lasts(&self) -> bool {
+        self.items.iter().all(|item| match item {
+            Item::Text(text) => !text.is_empty(),
+            Item::Register(_, expires) => expires.is_none(),
+            Item::Counter(count) | Item::ResettableCounter(count) => *count != 0,
+            Item::GrowCounter(count) => *count != 0,
+            _ => true,
+        }) && !self.items.is_empty()
+    }
+
+    /// Whether the imports of two nodes would add up.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_counter(&self) -> bool {
+        self.items.iter().any(|item| {
+            matches!(item, Item::Counter(_) | Item::GrowCounter(_) | Item::ResettableCounter(_))
+        })
+    }
+
     fn is_expired(&self, now: WallTime) -> bool {
         self.items.iter().any(|item| matches!(item, Item::Register(_, Some(at)) if *at <= now))
     }
@@ -140,15 +162,24 @@ fn first_addition(total: i128) -> Result<Addition, WriteError> {
 }
 
 impl Item {
+    /// Divides a text, so that each write has a size that one edit can have.
+    fn pieces(&self) -> Vec<Self> {
+        let Self::Text(text) = self else { return vec![self.clone()] };
+        let (mut rest, mut pieces) = (text.as_str(), Vec::new());
+        while !rest.is_empty() {
+            let (piece, later) = rest.split_at(rest.floor_char_boundary(TEXT_BYTES_MAX));
+            pieces.push(Self::Text(piece.to_owned()));
+            rest = later;
+        }
+        pieces
+    }
+
     fn check(&self) -> Result<(), WriteError> {
         let fits = |value: &Bytes| match value.len() {
             0..=VALUE_BYTES_MAX => Ok(()),
             bytes => Err(WriteError::TooLarge { bytes }),
         };
         match self {
-            Self::Text(text) if text.len() > TEXT_BYTES_MAX => {
-                Err(TextError::TooLong { bytes: text.len() }.into())
-            }
             Self::Register(value, _) | Self::MultiValue(value) | Self::Element(value) => {
                 fits(value)
             }
@@ -175,7 +206,7 @@ impl Item {
             };
         }
         Ok(Some(match self {
-            Self::Text(text) => return store.replace_text(&slot, &text),
+            Self::Text(text) => return store.restore_text(&slot, text),
             Self::Register(value, expires) => {
                 mutate!(register, |values, dot| assign(
                     values,

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use purlin_core::HlcTimestamp;
+use purlin_core::{HlcTimestamp, hlc::NodeTag};
 use purlin_crdt::{
     Dots, Lattice as _, TextStore,
     mutator::{
@@ -11,6 +11,7 @@ use purlin_crdt::{
         counter::{self, Accounts, Addition},
         nested,
     },
+    text::Insertion,
 };
 
 use crate::{
@@ -160,13 +161,7 @@ impl Store {
         let present = self.get(slot).and_then(Cell::text).unwrap_or(&empty);
         // Insert after the deleted characters, where the insertion may extend an existing run.
         let insertion = present.replacement(&me, range.clone(), text)?;
-        let mut done = None;
-        if insertion.dots() > 0 {
-            done = Some(self.write_with(insertion.dots(), slot.clone(), |present, dot| {
-                let text = present.edit(|it| it.text.insert(insertion, dot));
-                (Cell::of(Parts { text, ..Parts::default() }), Dots::default())
-            }));
-        }
+        let mut done = self.insert_text(slot, insertion);
         if !range.is_empty() {
             let deleted = self.remove_in_place(slot, |present| {
                 present.edit(|it| it.text.delete(range)).expect("the range was checked above")
@@ -177,6 +172,28 @@ impl Store {
             }
         }
         Ok(done)
+    }
+
+    /// Appends a piece of a restored text, which may exceed the size limit.
+    pub(crate) fn restore_text(
+        &mut self,
+        slot: &Slot,
+        text: String,
+    ) -> Result<Option<Update>, WriteError> {
+        self.check_writable(slot, Kind::Text, 0)?;
+        let empty = TextStore::default();
+        let insertion =
+            self.get(slot).and_then(Cell::text).unwrap_or(&empty).restored(&self.me(), text)?;
+        Ok(self.insert_text(slot, insertion))
+    }
+
+    fn insert_text(&mut self, slot: &Slot, insertion: Insertion<NodeTag>) -> Option<Update> {
+        (insertion.dots() > 0).then(|| {
+            self.write_with(insertion.dots(), slot.clone(), |present, dot| {
+                let text = present.edit(|it| it.text.insert(insertion, dot));
+                (Cell::of(Parts { text, ..Parts::default() }), Dots::default())
+            })
+        })
     }
 
     /// Replaces a text with `text`, preserving their common prefix and suffix and any concurrent
@@ -369,6 +386,27 @@ impl ReplicaSet {
     /// [`StateError`]; nothing was changed.
     pub fn replace_text(&self, key: impl Into<Bytes>, text: &str) -> Result<(), StateError> {
         self.write(key.into(), |store, slot| store.replace_text(&slot, text)).map(drop)
+    }
+
+    /// Applies the splice that `edit` makes of the text `key`, with no write between the two. Returns the new text.
+    /// For Purlin's own crates.
+    #[doc(hidden)]
+    pub fn edit_text(
+        &self,
+        key: impl Into<Bytes>,
+        edit: impl FnOnce(&str) -> Option<Splice>,
+    ) -> Result<String, StateError> {
+        let mut after = String::new();
+        self.write(key.into(), |store, slot| {
+            let read = |store: &Store| {
+                store.get(&slot).and_then(Cell::text).map(ToString::to_string).unwrap_or_default()
+            };
+            let Some(Splice { at, delete, insert }) = edit(&read(store)) else { return Ok(None) };
+            let update = store.splice_text(&slot, at..at.saturating_add(delete), &insert)?;
+            after = read(store);
+            Ok(update)
+        })?;
+        Ok(after)
     }
 
     /// Returns this replica's text under `key`, or an empty string if there is none.

@@ -41,6 +41,7 @@ pub mod log;
 #[doc(hidden)]
 pub mod overlay;
 mod pack;
+mod renumber;
 pub mod replica;
 #[doc(hidden)]
 pub mod slot;

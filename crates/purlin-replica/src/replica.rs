@@ -143,6 +143,8 @@ struct Inner {
     compact: Notify,
     /// The shutdown state. Changed only under the writer's lock.
     shutdown: Shutdown,
+    /// The node's record of restores, and the part of a backup that holds this set.
+    restoring: std::sync::OnceLock<(purlin_host::restoring::Restoring, &'static str)>,
 }
 
 /// The shutdown state of a set.
@@ -224,6 +226,7 @@ impl ReplicaSet {
             flushed: watch::Sender::new(FlushProgress::default()),
             compact: Notify::new(),
             shutdown: Shutdown::default(),
+            restoring: std::sync::OnceLock::new(),
             changes: Channels::default(),
             changed_keys: Channels::default(),
             closed: watch::Sender::new(false),

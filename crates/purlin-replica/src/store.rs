@@ -18,6 +18,7 @@ use crate::{
     digest::{DigestTree, Digests, Leaf, digest},
     interest::Interest,
     leaves::Leaves,
+    renumber::superseded,
     slot::{KEY_BYTES_MAX, KeyError, Slot},
 };
 
@@ -673,8 +674,16 @@ impl Store {
         removed: &Dots<NodeTag>,
     ) -> (Vec<Changed>, Option<Update>) {
         let mut joined = Joined::new(true);
+        let mut restored = Vec::new();
+        for (slot, theirs) in entries {
+            restored.extend(self.get(slot).into_iter().flat_map(|it| superseded(it, theirs, seen)));
+        }
+        // In order, each insertion appends.
+        restored.sort_unstable();
+        let mut seen = seen.clone();
+        seen.join(&restored.into_iter().collect());
         for (slot, cell) in entries {
-            self.join_key(slot, cell, seen, Scope::Whole, &mut joined);
+            self.join_key(slot, cell, &seen, Scope::Whole, &mut joined);
         }
         joined.add_dots(&self.history.unseen_dots(removed));
         let delta = joined.take_delta();

@@ -129,7 +129,7 @@ pub(crate) const EXAMPLES: &[Example] = &[
         store: "events",
         rules: &["EVENT-005"],
         partition: Partition::OfStore,
-        dependency: "",
+        dependency: r#"serde = { version = "1", features = ["derive"] }"#,
         template: include_str!("../templates/data/events.rs"),
     },
     Example {

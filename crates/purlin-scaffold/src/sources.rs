@@ -9,6 +9,8 @@ use crate::{
 
 const FENCED_LEADER: &[&str] = &["LEADER-002", "LEADER-009"];
 const OTHER_LEADER: &[&str] = &["LEADER-003", "LEADER-007"];
+/// Begins a line of an example's file of shapes.
+const SHAPE: &str = "// shape:";
 const NAME: &str = "    const NAME: &str = \"__NAME__\";\n";
 
 pub(crate) fn sources(plan: &Plan) -> Vec<(String, String)> {
@@ -21,6 +23,7 @@ pub(crate) fn sources(plan: &Plan) -> Vec<(String, String)> {
         )
     });
     let modules = each(&|it| format!("pub mod {};\n", it.name));
+    let checks = each(&|it| format!("    check::<data::{}::Store>();\n", it.name));
     let simulated = each(&|it| simulation_test(plan, it));
     let files = [
         ("src/main.rs", include_str!("../templates/main.rs"), "", true),
@@ -34,6 +37,7 @@ pub(crate) fn sources(plan: &Plan) -> Vec<(String, String)> {
             &simulated,
             !simulated.is_empty(),
         ),
+        ("tests/deploy.rs", include_str!("../templates/deploy.rs"), &checks, true),
         ("tests/service.rs", include_str!("../templates/service.rs"), &each(&service_tests), true),
     ];
     let fixed = files.into_iter().filter(|it| it.3).map(|(path, template, lines, _)| {
@@ -56,7 +60,15 @@ pub(crate) fn sources(plan: &Plan) -> Vec<(String, String)> {
             .replace("__CACHE__", cache);
         (format!("src/data/{}.rs", data.name), text)
     });
-    fixed.chain(examples).collect()
+    let shapes = plan.data_sets.iter().filter_map(|data| {
+        let lines = data.example.template.lines().filter_map(|line| line.strip_prefix(SHAPE));
+        let text = lines
+            .flat_map(|line| [line.trim(), "\n"])
+            .collect::<String>()
+            .replace("__NAME__", &data.name);
+        (!text.is_empty()).then(|| (format!("tests/shapes/{}.txt", data.name), text))
+    });
+    fixed.chain(examples).chain(shapes).collect()
 }
 
 /// The line of `DataSet::NAME`, and those of the constants that differ from their defaults.
@@ -139,7 +151,7 @@ fn fill(plan: &Plan, template: &str) -> String {
         match line.trim().strip_prefix("// if ") {
             Some(condition) => is_wanted = holds(plan, condition),
             None if line.trim() == "// end" => is_wanted = true,
-            None if is_wanted => text.extend([line, "\n"]),
+            None if is_wanted && !line.starts_with(SHAPE) => text.extend([line, "\n"]),
             None => {}
         }
     }

@@ -14,7 +14,7 @@ use axum::{
     http::StatusCode,
     routing::get,
 };
-use purlin::Node;
+use purlin::{Node, deploy::Shape};
 
 pub use crate::error::{Error, Result};
 
@@ -31,6 +31,11 @@ pub trait DataSet: Sized + Send + Sync + 'static {
     const SERVER: Option<&str> = None;
     /// A value that `write` accepts.
     const EXAMPLE: &str = "5";
+
+    /// The types that cross nodes or restarts. `tests/deploy.rs` fails on an unsafe change of them.
+    fn shapes() -> Vec<Shape> {
+        Vec::new()
+    }
 
     fn open(node: &Node) -> impl Future<Output = Result<Self>> + Send;
 

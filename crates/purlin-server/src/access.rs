@@ -240,7 +240,7 @@ fn foreign(field: &str, value: &str, bound: &str) -> Problem {
 }
 
 /// Decodes the names and values of the query, as the handlers do for valid UTF-8.
-fn query_pairs(uri: &Uri) -> impl Iterator<Item = (String, String)> {
+pub(crate) fn query_pairs(uri: &Uri) -> impl Iterator<Item = (String, String)> {
     let decode =
         |text: &str| percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into();
     let pairs = uri.query().into_iter().flat_map(|query| query.split('&'));

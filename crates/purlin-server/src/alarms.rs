@@ -98,6 +98,7 @@ struct LocalChecks {
     node: NodeName,
     data_dir: PathBuf,
     transport: Transport,
+    remote: purlin::cluster::Remote,
     groups: Groups,
     clock: Arc<dyn Clock>,
     tokens: TokenAlarm,
@@ -109,6 +110,7 @@ impl LocalChecks {
             node: node.id().name.clone(),
             data_dir: node.config().node.data_dir.clone(),
             transport: node.transport().clone(),
+            remote: node.remote().clone(),
             groups: Groups::of(node),
             clock: Arc::clone(node.clock()),
             tokens: TokenAlarm::of(node),
@@ -132,6 +134,11 @@ impl LocalChecks {
         {
             alarms.push(alarm("other_history", Severity::Error, text));
         }
+        alarms.extend(
+            self.remote
+                .unreadable_cast()
+                .map(|text| alarm("unreadable_cast", Severity::Warning, text)),
+        );
         if let [first, others @ ..] = &self.transport.relayed_peers()[..] {
             let more = if others.is_empty() {
                 String::new()

@@ -5,8 +5,12 @@
 //! The summary counts the records, which reveals a truncated stream.
 //!
 //! The pages of capabilities are sent as they are read, so the summary cannot count them. If it
-//! names any parts, their pages follow the other records, and an end record has their number.
+//! names any parts, their pages follow the other records, and an end record has their number. A partial
+//! backup also has a record for each part that it lacks.
 
+mod contents;
+pub(crate) mod crdts;
+mod cut;
 pub(crate) mod export;
 mod format;
 pub(crate) mod import;
@@ -18,11 +22,15 @@ mod parts;
 #[cfg(feature = "programs")]
 mod programs;
 mod reader;
+pub(crate) mod state;
 
 pub(crate) use self::format::{BATCH_BYTES_MAX, decode_records};
+#[doc(hidden)]
+pub use self::{contents::rename, parts::PART_UNAVAILABLE};
 pub use self::{
     format::{Backup, BackupCounts, BackupSummary, FormatError, RestoreReport, RestoreRequest},
     reader::{BackupPage, BackupReader},
+    state::RestoreState,
 };
 
 /// Registers the RPC handlers for the backups and restores of other nodes.

@@ -9,7 +9,7 @@ use purlin_endpoint::{
 };
 
 use crate::{
-    backup::{RestoreReport, RestoreRequest},
+    backup::{RestoreReport, RestoreRequest, RestoreState},
     join::{JoinReply, JoinRequest},
 };
 
@@ -43,13 +43,24 @@ endpoints! {
     TakeBackup = GET "/v1/backup" {
         id: "backup" in "backup",
         access: Access::Token(Role::Administer),
-        grant: GrantRule::Unrestricted,
+        grant: GrantRule::Whole(purlin_access::Service::Backup),
         traffic: Traffic::Critical,
         audit: Audit::Always,
+        query: {
+            /// The parts to include, with commas between them; default: all
+            only: String,
+            /// The parts to leave out
+            skip: String,
+            /// Whether a part that cannot be read is named in a record and left out; by default it fails the backup
+            partial: bool,
+            /// The `id` of the unfinished restore whose parts are read back
+            restore: String,
+        },
         response: 200 Data<Binary>,
         errors: [&[
-            (409, "`partial_node`: this node stores only part of the data"),
-            (503, "The group `main` has no majority"),
+            (409, "`partial_node`: this node stores only part of the data; or `restore_unfinished`"),
+            (422, "A part does not exist"),
+            (503, "The group `main` has no majority, or the leaders keep changing"),
         ]],
     }
 
@@ -61,14 +72,51 @@ endpoints! {
         grant: GrantRule::Unrestricted,
         traffic: Traffic::Critical,
         audit: Audit::Always,
+        query: {
+            /// Records the restore under this id, which closes its parts. The same id continues it; default: no record
+            id: String,
+            /// The parts that are restored, with commas between them; default: all
+            only: String,
+            /// The parts that are not restored
+            skip: String,
+        },
         body: Json<RestoreRequest>,
         response: 200 Json<RestoreReport> = "This node is ready for the records",
         errors: [&[
-            (409, "`not_empty`, `partial_node`, `raft_off` or `no_program_host`"),
+            (409, "`not_empty`, `partial_node`, `raft_off`, `no_program_host` or `restore_unfinished`"),
             (422, "The request is invalid"),
             (503, "The group `main` has no majority, or has a member of an older release"),
             (504, "The outcome is unknown"),
         ]],
+    }
+
+    /// Records the progress of the unfinished restore, the parts that remain, or its pause.
+    RecordRestore = PUT "/v1/restore/state" {
+        id: "record_restore" in "backup",
+        access: Access::Token(Role::Administer),
+        grant: GrantRule::Unrestricted,
+        traffic: Traffic::Critical,
+        audit: Audit::Always,
+        body: Json<RestoreState>,
+        response: 200 Json<RestoreState>,
+        errors: [&[(409, "`no_restore`: no restore with this id is unfinished"), (422, "The state is invalid")]],
+    }
+
+    /// Ends the unfinished or paused restore. Its parts then serve clients and run their background work.
+    EndRestore = DELETE "/v1/restore/state" {
+        id: "end_restore" in "backup",
+        access: Access::Token(Role::Administer),
+        grant: GrantRule::Unrestricted,
+        traffic: Traffic::Critical,
+        audit: Audit::Always,
+        query: {
+            /// Ends only the restore with this id
+            id: String,
+            /// Ends the restore only if it is paused, and so complete
+            if_paused: bool,
+        },
+        response: 200 Json<RestoreState> = "The last state",
+        errors: [&[(409, "`no_restore` or `restore_unfinished`")]],
     }
 
     /// Writes a batch of backup records, replacing values of the same name. Call `/v1/restore` first.

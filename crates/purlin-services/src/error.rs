@@ -199,10 +199,13 @@ pub enum CommandError {
         /// The name of the group.
         group: String,
     },
+    /// A restore is replacing the group's state. Nothing was done.
+    #[error("{0}")]
+    Restoring(String),
 }
 
 purlin_core::outcomes!(CommandError {
-    NoLeader | NoQuorum | Full | TooNew | SessionsFull | NoSpace | Resharding => NotDone, Retry;
+    NoLeader | NoQuorum | Full | TooNew | SessionsFull | NoSpace | Resharding | Restoring => NotDone, Retry;
     Stopped | Left => NotDone, RetryElsewhere(None);
     Refused | Denied | Halted | Undecodable => NotDone, GiveUp;
     Unknown | ReplyLost => Unknown, SameRequestIdOnly;

@@ -26,6 +26,7 @@
 //! # In reading order
 //! - [`kv`], [`lock`], [`election`]: one trait each, with its data and errors
 //! - [`follow`]: streams of key changes and leader changes
+//! - [`feed`]: the snapshot and the changes of any store
 //! - [`resource`], [`limits`], [`error`]: names, limits and errors that all backends share
 //! - [`keeper`]: renews a lease and decides when its holder must stop
 //! - [`lease`]: named leases held by nodes, for singletons and leased names
@@ -36,6 +37,7 @@ pub mod cbor_bytes;
 mod deprecated;
 pub mod election;
 pub mod error;
+pub mod feed;
 pub mod fence;
 pub mod follow;
 pub mod keeper;

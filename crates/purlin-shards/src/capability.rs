@@ -1,6 +1,6 @@
 //! Sharded stores as a capability of a node. It follows no shard table until a store is used.
 
-mod backup;
+pub(crate) mod backup;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

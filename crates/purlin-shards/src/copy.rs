@@ -66,8 +66,8 @@ impl Reader {
     }
 
     pub(crate) async fn next(&mut self, leases_for: Option<u32>) -> Result<Batch, ShardError> {
-        let export =
-            Export { from: self.at.clone(), leases_for, if_retired: Some(self.is_retired) };
+        let (from, if_retired) = (self.at.clone(), Some(self.is_retired));
+        let export = Export { from, leases_for, if_retired, if_filling: None };
         let (group, query) = (self.shard.group(), export.to_query());
         let answer =
             Box::pin(group.read(&query, DEFAULT_TIMEOUT)).await.map_err(RequestError::from)?;

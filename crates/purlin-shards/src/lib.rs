@@ -42,7 +42,13 @@ pub use self::{
     layout::Kind,
     shards::Shards,
     status::{ShardStatus, StoreState, StoreStatus},
-    store::{Cursor, Page, Store, Watch},
+    store::{Cursor, Page, Store, StoreFeed, Watch},
 };
 #[doc(hidden)]
-pub use {self::store::Failure, purlin_coordination::machine::shard::shard_of};
+pub use {
+    self::{
+        capability::backup::{groups_at, read_page as read_backup_page},
+        store::Failure,
+    },
+    purlin_coordination::machine::shard::shard_of,
+};

@@ -342,6 +342,21 @@ impl Shards {
         Ok(layouts.filter_map(|it| Some((it.id.name.clone(), it.usable()?.count()))).collect())
     }
 
+    /// Lists the store and index of each shard of `kind` in which this node votes, by its own copy of the shard table.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn held(&self, kind: Kind) -> Vec<(String, usize)> {
+        let Some(inner) = &self.0 else { return Vec::new() };
+        let table = inner.table.borrow();
+        if table.layouts.keys().all(|id| id.kind != kind) {
+            return Vec::new();
+        }
+        let shards = table.shards().into_iter();
+        let held =
+            shards.filter(|it| it.layout.id.kind == kind && it.shard.voters.contains(&inner.me));
+        held.map(|it| (it.layout.id.name.clone(), it.index)).collect()
+    }
+
     /// Whether this node's copy of the shard table has the store. It needs no other node.
     #[must_use]
     pub fn knows(&self, kind: Kind, name: &str) -> bool {
@@ -397,7 +412,7 @@ fn check_replicas(replicas: usize) -> Result<(), ShardError> {
 impl Inner {
     /// As [`usable`]. Asks `main` only if this node's copy lacks the store.
     #[purlin_macros::compiled_once]
-    async fn find(&self, id: &StoreId) -> Result<Option<(u64, u32)>, ShardError> {
+    pub(crate) async fn find(&self, id: &StoreId) -> Result<Option<(u64, u32)>, ShardError> {
         if !self.is_checked() && self.table.borrow().layouts.contains_key(id) {
             self.check_table().await?;
         }

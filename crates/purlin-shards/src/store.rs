@@ -1,8 +1,9 @@
 //! The requests to one store. Each goes to its shard, and waits while the store is re-sharded.
 //!
-//! - `scan`, `watch`: requests to several shards; `cursor`: their position in each
+//! - `scan`, `feed`, `watch`: requests to several shards; `cursor`: their position in each
 
 mod cursor;
+mod feed;
 mod scan;
 mod watch;
 
@@ -29,7 +30,7 @@ use purlin_services::{
 };
 use tokio::time::{Instant, timeout, timeout_at};
 
-pub use self::{cursor::Cursor, scan::Page, watch::Watch};
+pub use self::{cursor::Cursor, feed::StoreFeed, scan::Page, watch::Watch};
 use crate::{ShardError, directory::Routes, shards::Inner, write_back::UNCHECKED};
 
 /// How often a request is repeated while its shard is being copied.

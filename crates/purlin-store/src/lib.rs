@@ -17,6 +17,8 @@
 
 mod deprecated;
 pub mod disk;
+#[doc(hidden)]
+pub mod hold;
 pub mod log;
 #[doc(hidden)]
 pub mod record;

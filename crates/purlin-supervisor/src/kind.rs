@@ -8,10 +8,11 @@
 use std::{fmt, future::Future, panic::AssertUnwindSafe, pin::Pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use postcard::ser_flavors::Flavor;
+use postcard::ser_flavors::Size;
 use purlin_core::error::panic_message;
 use purlin_process::{
     AnyProcess, CallError, ExitReason, Processes, RemoteServer, Server, SpawnError, SpawnOptions,
+    shape::{Signature, Trailer, portable, write_postcard},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::sync::oneshot;
@@ -106,7 +107,7 @@ pub trait Kind: Send + Sync + 'static {
     /// it until the destination confirms that the new process runs. Store data elsewhere if it must
     /// survive a crash.
     type State: Serialize + DeserializeOwned + Send + 'static;
-    /// The version of `State` that this release writes.
+    /// The version of `State` that this release writes. Within one version, fields and variants are matched by name.
     const STATE_VERSION: u32 = 1;
     /// Whether temporary children ([`Restart::Temporary`](purlin_process::Restart::Temporary)) of
     /// this kind must never start twice.
@@ -366,7 +367,7 @@ impl<K: Kind> AnyKind for K {
     ) -> BoxFuture<'a, Result<AnyProcess, StartFailure>> {
         let args = std::panic::catch_unwind(AssertUnwindSafe(|| {
             let StartContext { supervisor, id, fence, restarts, state } = context;
-            let state = state.map(|it| self.state(it.version, &it.bytes)).transpose()?;
+            let state = state.map(|it| decode_state(self, &it)).transpose()?;
             Kind::args(
                 self,
                 decode::<K>(args)?,
@@ -438,40 +439,47 @@ impl<K: Kind> AnyKind for K {
     }
 }
 
-/// Encodes handed-off state without ever buffering more than `max` bytes.
-fn encode_state<T: Serialize>(state: &T, max: usize) -> Result<Bytes, HandoffError> {
-    let bounded = BoundedBuffer { buffer: Vec::new(), bytes: 0, max };
-    let BoundedBuffer { buffer, bytes, max } = postcard::serialize_with_flavor(state, bounded)
-        .map_err(|error| HandoffError::Encode(error.to_string()))?;
-    if bytes > max { Err(HandoffError::TooLarge { bytes, max }) } else { Ok(buffer.into()) }
-}
-
-/// An encoder output that buffers up to `max` bytes and only counts beyond that.
-struct BoundedBuffer {
-    buffer: Vec<u8>,
-    bytes: usize,
+/// Encodes handed-off state with the description of its type.
+fn encode_state<T: Serialize + DeserializeOwned>(
+    state: &T,
     max: usize,
+) -> Result<Bytes, HandoffError> {
+    check_size(state, max)?;
+    let own = Signature::of::<T, ()>();
+    let described = match portable::plain(state, own) {
+        Some(plain) => portable::with_signature(plain, own.encoded()),
+        None => portable::with_names(state).map_err(|it| HandoffError::Encode(it.to_string()))?,
+    };
+    match described.len() {
+        bytes if bytes > max => Err(HandoffError::TooLarge { bytes, max }),
+        _ => Ok(described.into()),
+    }
 }
 
-impl Flavor for BoundedBuffer {
-    type Output = Self;
-
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
-        self.try_extend(&[byte])
+/// [`Kind::state`] gets plain postcard. For the present version, that is the postcard of the present type.
+fn decode_state<K: Kind>(kind: &K, state: &HandoffState) -> Result<K::State, KindError> {
+    let HandoffState { version, bytes } = state;
+    let Some(trailer) = Trailer::of(bytes) else { return kind.state(*version, bytes) };
+    let own = Signature::of::<K::State, ()>();
+    if *version != K::STATE_VERSION || portable::is_plain(bytes, own) {
+        return kind.state(*version, &bytes[..trailer.postcard_bytes]);
     }
-
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-        self.bytes += bytes.len();
-        if self.bytes <= self.max {
-            self.buffer.extend_from_slice(bytes);
-        } else {
-            self.buffer = Vec::new();
-        }
-        Ok(())
+    let state = portable::read(bytes, None).map_err(|error| KindError::State {
+        kind: K::NAME.to_owned(),
+        reason: error.to_string(),
+    })?;
+    let mut plain = Vec::new();
+    match write_postcard(&state, &mut plain) {
+        Ok(()) => kind.state(*version, &plain),
+        Err(_) => Ok(state),
     }
+}
 
-    fn finalize(self) -> postcard::Result<Self> {
-        Ok(self)
+/// Measures the state without a buffer, which a huge one would fill.
+fn check_size(state: &impl Serialize, max: usize) -> Result<(), HandoffError> {
+    match postcard::serialize_with_flavor(state, Size::default()) {
+        Ok(bytes) if bytes > max => Err(HandoffError::TooLarge { bytes, max }),
+        size => size.map(drop).map_err(|error| HandoffError::Encode(error.to_string())),
     }
 }
 
@@ -580,9 +588,49 @@ mod tests {
         let large = hand_off(100, patience).await;
         assert_eq!(large, Err(HandoffError::TooLarge { bytes: 101, max: 100 }));
         proceed.send(()).unwrap();
-        let (reason, receiver) = tokio::join!(process.exited(), hand_off(101, patience));
+        let exact = encode_state(&vec![7_u8; 100], usize::MAX).unwrap().len();
+        let (reason, receiver) = tokio::join!(process.exited(), hand_off(exact, patience));
         let state = receiver.unwrap().unwrap();
         assert_eq!(kind.state(state.version, &state.bytes), Ok(vec![7; 100]));
         assert_eq!(reason, ExitReason::stopped(MOVED));
+    }
+
+    struct Keeps<T>(std::marker::PhantomData<fn() -> T>);
+
+    impl<T: Serialize + DeserializeOwned + Send + 'static> Kind for Keeps<T> {
+        const NAME: &'static str = "keeps";
+        type Server = Table;
+        type Args = ();
+        type State = T;
+
+        fn args(&self, (): (), _: StartContext<T>) -> Result<(), KindError> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn a_state_keeps_its_meaning_in_another_release_or_is_refused() {
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        struct Old {
+            seats: u32,
+            taken: u32,
+        }
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        struct New<N> {
+            taken: N,
+            seats: u32,
+        }
+        fn read<T: Serialize + DeserializeOwned + Send + 'static>(
+            bytes: &Bytes,
+        ) -> Result<T, KindError> {
+            let state = HandoffState { version: 1, bytes: bytes.clone() };
+            decode_state(&Keeps(std::marker::PhantomData), &state)
+        }
+        let old = || Old { seats: 900, taken: 501 };
+        let bytes = encode_state(&old(), 1_000).unwrap();
+        assert_eq!(read(&bytes), Ok(old()));
+        assert_eq!(read(&bytes), Ok(New { taken: 501_i64, seats: 900 }));
+        assert!(read::<New<u8>>(&bytes).unwrap_err().to_string().contains("New.taken"));
+        assert_eq!(read(&postcard::to_stdvec(&old()).unwrap().into()), Ok(old()), "release 0.1.2");
     }
 }

@@ -87,6 +87,10 @@ impl Encode for Encoded<'_> {
         out.extend_from_slice(self.0);
         Ok(())
     }
+
+    fn fingerprint(&self) -> Option<u64> {
+        purlin_process::shape::Trailer::of(self.0).map(|it| it.fingerprint)
+    }
 }
 
 /// A pending call.

@@ -4,10 +4,12 @@
 
 mod catalog;
 mod fields;
+mod outbox;
 mod problem;
 mod query;
 mod rows;
 mod transaction;
+mod value_types;
 mod watch;
 
 use axum::{
@@ -16,7 +18,7 @@ use axum::{
 };
 use futures_util::future::BoxFuture;
 use purlin_api::tables as api;
-use purlin_endpoint::Role;
+use purlin_endpoint::{Role, Service};
 use purlin_handler::{Caller, Context, Module, Params, Problem, problem::refused};
 use purlin_tables::{Consistency, Json, Table, TablesCapability};
 
@@ -43,16 +45,28 @@ impl FromRequestParts<Context> for TableRequest {
     async fn from_request_parts(parts: &mut Parts, context: &Context) -> Result<Self, Problem> {
         let params = Params::from_request_parts(parts, context).await?;
         let name = params.path("table")?;
-        if !parts.method.is_safe() {
-            require_writable(&Caller::from_request_parts(parts, context).await?, &name)?;
+        if is_reserved(&name) {
+            let caller = Caller::from_request_parts(parts, context).await?;
+            if !parts.method.is_safe() {
+                require_writable(&caller, &name)?;
+            }
+            require_contents(&caller, &name)?;
         }
         Ok(Self { context: context.clone(), params, name })
     }
 }
 
 impl TableRequest {
-    /// Opens the table. The future is boxed, so that it is not compiled into each handler.
+    /// Opens the table without its types. The future is boxed, so that it is not compiled into each handler.
     fn table(&self) -> BoxFuture<'_, Result<Table<Json>, Problem>> {
+        Box::pin(async move {
+            let tables = self.context.host().service::<TablesCapability>().tables();
+            tables.find(&self.name, self.consistency()?).await.map_err(problem)
+        })
+    }
+
+    /// Opens the table with a handle that checks its declared types.
+    fn typed_table(&self) -> BoxFuture<'_, Result<Table<Json>, Problem>> {
         Box::pin(async move {
             let tables = self.context.host().service::<TablesCapability>().tables();
             tables.table_with(&self.name, self.consistency()?).await.map_err(problem)
@@ -86,6 +100,13 @@ impl TableRequest {
     }
 }
 
+/// The rows of an outbox are jobs and events, so they need those grants.
+fn require_contents(caller: &Caller, table: &str) -> Result<(), Problem> {
+    let is_outbox = table.rsplit('.').next().is_some_and(|it| it.starts_with("_outbox"));
+    let mut services = [Service::Jobs, Service::Events].into_iter().filter(|_| is_outbox);
+    services.try_for_each(|service| caller.require(service, ""))
+}
+
 fn is_reserved(table: &str) -> bool {
     table.rsplit_once('.').map_or(table, |(_, name)| name).starts_with('_')
 }
@@ -96,9 +117,14 @@ fn require_writable(caller: &Caller, table: &str) -> Result<(), Problem> {
         return Ok(());
     }
     let what = format!("a change to {table:.120}");
+    require_token(caller, &what, "administer")?;
+    caller.require_role(Role::Administer, &what)
+}
+
+fn require_token(caller: &Caller, what: &str, role: &str) -> Result<(), Problem> {
     if caller.credential().is_anonymous() {
-        let detail = format!("{what} needs a token with the role administer");
+        let detail = format!("{what} needs a token with the role {role}");
         return Err(refused(StatusCode::UNAUTHORIZED, "token_required", &detail));
     }
-    caller.require_role(Role::Administer, &what)
+    Ok(())
 }

@@ -1,7 +1,8 @@
-//! Tables as a capability of a node. They have no task and no file until a group is used.
+//! Tables as a capability of a node. They have no file until a group is used.
 
 mod backup;
 mod monitor;
+pub(crate) mod parts;
 pub(crate) mod tail;
 
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use tokio::runtime::Handle;
 
 use crate::{
     Tables,
+    outbox::{Outboxes, Receiver, relay},
     tables::{Inner, Source},
 };
 
@@ -77,6 +79,11 @@ impl Capability for TablesCapability {
             "",
             "Attempts of transactions that had to run again",
         ),
+        Metric::counter(
+            "purlin_tables_outside_effects_total",
+            "effect",
+            "Jobs, appends and writes in the closure of a transaction that were not part of it",
+        ),
         Metric::gauge("purlin_tables_rows", "group", "Rows in the tables of a group"),
         Metric::gauge("purlin_tables_bytes", "group", "Size of these rows as JSON"),
     ];
@@ -125,11 +132,13 @@ impl Capability for TablesCapability {
             record,
             groups_max: host.settings().count("tables.groups_max"),
             tails: Mutex::default(),
+            outboxes: Arc::new(Outboxes::new(host.id(), host.clock().wall())),
             step_rows: host.settings().count("tables.index_batch_rows"),
             scrub_every: purlin_backend::scrub_every(&host.settings()),
             groups: Mutex::default(),
             clock: Arc::clone(host.clock()),
             tasks: FirstUse::new(Handle::current()),
+            restoring: host.restoring().clone(),
         });
         #[cfg(feature = "replicated")]
         if let Source::Replicated(manager) = &inner.source {
@@ -151,6 +160,12 @@ impl Capability for TablesCapability {
             for name in names.filter(|name| crate::definition::is_group(name)) {
                 system.open_group(name);
             }
+        }
+        inner.tasks.add(Box::pin(relay(system.clone())));
+        // A voter of a shard must deliver the rows of a writer that has failed, even if it never uses a table.
+        #[cfg(feature = "replicated")]
+        if inner.shards.is_some() && matches!(inner.source, Source::Replicated(_)) {
+            inner.tasks.start();
         }
         Ok(TablesService { tables: Tables { inner, is_system: false }, system })
     }
@@ -179,6 +194,17 @@ impl TablesService {
         &self.system
     }
 
+    /// Names the store that takes the jobs or events of transactions. For Purlin's own crates.
+    #[doc(hidden)]
+    pub fn deliver_to(&self, name: &'static str, receiver: Arc<dyn Receiver>) {
+        self.tables.inner.outboxes.receivers.lock().insert(name, receiver);
+    }
+
+    fn close(&self) {
+        self.tables.inner.tasks.stop();
+        self.tables.inner.outboxes.close();
+    }
+
     /// Whether the node has a place for tables. For Purlin's own crates.
     #[doc(hidden)]
     #[must_use]
@@ -190,7 +216,7 @@ impl TablesService {
 impl Service for TablesService {
     async fn stop(&self, _: &Host, phase: StopPhase) {
         if phase == StopPhase::Services {
-            self.tables.inner.tasks.stop();
+            self.close();
         }
     }
 
@@ -217,6 +243,6 @@ impl Service for TablesService {
 
 impl Drop for TablesService {
     fn drop(&mut self) {
-        self.tables.inner.tasks.stop();
+        self.close();
     }
 }

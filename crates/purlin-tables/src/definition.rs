@@ -88,7 +88,7 @@ impl Definition {
     }
 }
 
-fn check_fields(what: &str, fields: &[String]) -> Result<(), TableError> {
+pub(crate) fn check_fields(what: &str, fields: &[String]) -> Result<(), TableError> {
     check_size(&format!("the number of fields of {what}"), fields.len(), FIELDS_MAX)?;
     let invalid = |why| Err(TableError::Invalid(format!("{what} {why}")));
     for (at, field) in fields.iter().enumerate() {

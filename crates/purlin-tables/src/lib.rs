@@ -33,6 +33,8 @@
 //! - [`Tables`], [`Definition`], [`trait@Row`], [`Json`]: creating and opening tables
 //! - [`Table`], [`Write`], [`Query`], [`Watch`]: single rows, ranges and changes
 //! - [`Transaction`]: reads at the caller, which the commit validates
+//! - `outbox`: the jobs and events of a transaction
+//! - `column_types`: the declared types of a JSON table
 //! - `value`: the order of keys; `machine`: the state machine, which runs no code of the application
 //! - `store`: runs the machine on a local file or in a Raft group; `sharded`: in a shard of a store
 //!
@@ -40,13 +42,18 @@
 //! Kung and Robinson 1981 (optimistic concurrency control).
 
 mod capability;
+mod column_types;
 mod definition;
 mod error;
+mod feed;
 pub mod limits;
 mod machine;
+#[doc(hidden)]
+pub mod outbox;
 mod query;
 mod reopened;
 mod row;
+mod shape;
 #[cfg(feature = "replicated")]
 mod sharded;
 mod store;
@@ -60,18 +67,30 @@ mod write;
 pub use purlin_backend::StoreError;
 pub use purlin_macros::Row;
 
-#[doc(hidden)]
-pub use self::{capability::tail::Tail, reopened::Reopened, value::encode as encode_value};
 pub use self::{
     capability::{TablesCapability, TablesService},
     definition::{Definition, IndexInfo, IndexState, TableInfo},
     error::TableError,
+    feed::{StoredChange, TableFeed},
+    outbox::{OutboxAppend, OutboxJob},
     query::{Comparison, Page, Query},
     row::{Codec, Entry, Json, Row, Upgrade, upgrade},
+    shape::shape,
     store::Consistency,
     table::{Get, Table},
     tables::Tables,
     transaction::Transaction,
     watch::{Change, ChangeKind, Watch},
     write::Write,
+};
+#[doc(hidden)]
+pub use self::{
+    capability::{
+        parts::{check_new_name, read_page as read_backup_page},
+        tail::Tail,
+    },
+    column_types::ColumnType,
+    reopened::Reopened,
+    transaction::report_effect,
+    value::encode as encode_value,
 };

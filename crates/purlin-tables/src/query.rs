@@ -1,5 +1,7 @@
 //! Queries: conditions as intervals of encoded values, and pages of rows.
 
+mod cursor;
+
 use purlin_core::text::{hex, parse_hex};
 use serde::Serialize;
 
@@ -22,7 +24,8 @@ const PAGE_ROWS: usize = 100;
 /// conditions, it is refused unless it [allows a scan](Query::scan).
 ///
 /// A comparison matches only values of its own type. A missing field counts as null. Fields have the
-/// names that serde stores, and one that the Rust type lacks is refused.
+/// names that serde stores, and one that the Rust type lacks is refused. So is a value of another type than
+/// the field has in the Rust type or in the table's declaration.
 #[derive(Debug)]
 #[must_use = "a query does nothing until `page` or `all` is called"]
 pub struct Query<R> {
@@ -139,7 +142,8 @@ impl<R: Codec> Query<R> {
         self.change(|select| Ok(Select { may_scan: true, ..select }))
     }
 
-    /// Continues after the page whose `next` is `cursor`.
+    /// Continues after the page whose `next` is `cursor`. The cursor of a query with other conditions or another
+    /// order is refused. Only the bounds of a range may differ.
     pub fn after(self, cursor: &str) -> Self {
         let text = "invalid cursor: pass the \"next\" value of the previous page";
         let after = parse_hex(cursor).ok_or_else(|| TableError::Invalid(text.to_owned()));
@@ -179,7 +183,12 @@ impl<R: Codec> Query<R> {
 
     pub(crate) fn first_page(&self, is_for_all: bool) -> Result<Select, TableError> {
         let limit = self.limit.unwrap_or(if is_for_all { PAGE_ROWS_MAX } else { PAGE_ROWS });
-        Ok(Select { limit, table: self.table.id(), ..self.select.clone()? })
+        let select = Select { limit, table: self.table.id(), ..self.select.clone()? };
+        if select.after.as_ref().is_some_and(|after| !cursor::fits(&select, after)) {
+            let text = "invalid cursor: pass the \"next\" value of the previous page of this query";
+            return Err(TableError::Invalid(text.to_owned()));
+        }
+        Ok(select)
     }
 
     pub(crate) async fn collect<F: Future<Output = Result<RawPage, TableError>>>(
@@ -226,7 +235,8 @@ impl<R: Codec> Query<R> {
                 rows.push(entry);
             }
         }
-        Ok(Page { rows, next: page.next.as_deref().map(hex), revision: page.revision })
+        let next = page.next.map(|position| hex(&cursor::new(select, &position)));
+        Ok(Page { rows, next, revision: page.revision })
     }
 
     fn change(self, change: impl FnOnce(Select) -> Result<Select, TableError>) -> Self {
@@ -240,6 +250,7 @@ impl<R: Codec> Query<R> {
         comparison: Comparison,
         values: Result<Vec<Json>, TableError>,
     ) -> Self {
+        let values = values.and_then(|it| self.check_type(field, &it).map(|()| it));
         self.change(|mut select| {
             check_field::<R>(field)?;
             let new = condition(field, comparison, &values?)?;
@@ -256,6 +267,22 @@ impl<R: Codec> Query<R> {
             Ok(select)
         })
     }
+
+    /// A value of another type would match no row, or every row. `values` are the readings of one value.
+    fn check_type(&self, field: &str, values: &[Json]) -> Result<(), TableError> {
+        let declared = self.table.types.as_ref().and_then(|types| types.get(field));
+        let other_type = |json: &Json| match declared {
+            Some(declared) => (!declared.allows(json.as_str())).then(|| declared.to_string()),
+            None => R::other_type(field, json.as_str()),
+        };
+        match values.iter().map(other_type).collect::<Option<Vec<_>>>().as_deref() {
+            Some([expected, ..]) => Err(TableError::Invalid(format!(
+                "cannot compare the field {field:.130?} with {:.60}: its type is {expected}",
+                values[0]
+            ))),
+            _ => Ok(()),
+        }
+    }
 }
 
 impl Select {
@@ -267,12 +294,17 @@ impl Select {
     }
 }
 
+/// Whether `path` is one of `fields`, or lies within one.
+pub(crate) fn has_field(fields: &[&str], path: &str) -> bool {
+    fields
+        .iter()
+        .filter_map(|it| path.strip_prefix(it))
+        .any(|rest| rest.is_empty() || rest.starts_with('.'))
+}
+
 /// A condition on a misspelt field would otherwise match no row, or every row.
 fn check_field<R: Codec>(path: &str) -> Result<(), TableError> {
-    let is_named = |field: &&str| {
-        path.strip_prefix(*field).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
-    };
-    match R::row_fields().filter(|fields| !fields.iter().any(is_named)) {
+    match R::row_fields().filter(|fields| !has_field(fields, path)) {
         Some(fields) => Err(TableError::Invalid(format!(
             "the rows have no field {path:.130?}: their stored fields are {}",
             fields.join(", ")

@@ -9,7 +9,7 @@ use serde::{
 };
 use serde_json::value::RawValue;
 
-use crate::TableError;
+use crate::{ColumnType, TableError};
 
 /// A Rust type that is stored as the rows of one table. `#[derive(purlin::Row)]` implements it.
 pub trait Row: Serialize + DeserializeOwned + Send + 'static {
@@ -64,6 +64,13 @@ pub trait Codec: Sized + Send + 'static {
         None
     }
 
+    /// Returns the type of `field`, if it is known to differ from that of the value `json`.
+    #[must_use]
+    #[doc(hidden)]
+    fn other_type(_field: &str, _json: &str) -> Option<String> {
+        None
+    }
+
     #[doc(hidden)]
     fn encode_row(&self) -> Result<Vec<u8>, String>;
 
@@ -84,6 +91,10 @@ impl<R: Row> Codec for R {
         fields
     }
 
+    fn other_type(field: &str, json: &str) -> Option<String> {
+        probe_type(field, json, |row| serde_json::from_slice::<R>(row).err())
+    }
+
     fn encode_row(&self) -> Result<Vec<u8>, String> {
         json::to_string(self).map(String::into_bytes).map_err(|error| error.to_string())
     }
@@ -95,6 +106,23 @@ impl<R: Row> Codec for R {
         }
         serde_json::from_slice(&json).map_err(|error| error.to_string())
     }
+}
+
+/// Decodes a row that has only `field`. Serde reports a wrong type before it reports the missing fields.
+fn probe_type(
+    field: &str,
+    json: &str,
+    decode: fn(&[u8]) -> Option<serde_json::Error>,
+) -> Option<String> {
+    let error = |json: &str| {
+        let row = format!("{{{}:{json}}}", serde_json::Value::from(field));
+        let error = decode(row.as_bytes())?.to_string();
+        let (_, expected) = error.strip_prefix("invalid type: ")?.rsplit_once(", expected ")?;
+        Some(expected.rsplit_once(" at line ").map_or(expected, |it| it.0).to_owned())
+    };
+    let kind = ColumnType::of(json).filter(|_| !field.contains('.'))?;
+    // An integer may be compared with a fraction.
+    error(json).filter(|_| kind != ColumnType::Number || error("1").is_some())
 }
 
 /// Records the field names that a struct passes to serde. A struct with a flattened field passes none.

@@ -70,6 +70,12 @@ impl Tables {
         Ok(stores.into_iter().flat_map(names).collect())
     }
 
+    pub(crate) fn open_held_shards(&self) {
+        for (store, index) in self.inner.shards.iter().flat_map(|it| it.held(Kind::Tables)) {
+            self.open_group(&format!("{store}#{index}"));
+        }
+    }
+
     pub(crate) async fn connect_shard(
         &self,
         group: &Group,

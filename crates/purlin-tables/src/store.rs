@@ -1,5 +1,6 @@
 //! One group of tables on this node, and the store that runs its machine.
 
+mod cut;
 mod embedded;
 mod handles;
 #[cfg(feature = "replicated")]
@@ -9,6 +10,7 @@ use std::sync::Arc;
 
 use purlin_backend::{Deferred, StoreError};
 use purlin_core::Clock;
+use purlin_host::{cut::Pinned, restoring::Restoring};
 use purlin_rows::Rows;
 
 #[cfg(feature = "replicated")]
@@ -18,6 +20,7 @@ use crate::{
     TableError,
     error::Rejection,
     machine::{Answer, Command, Question, Reply, Schema, encode},
+    outbox::Outboxes,
     transaction::Turns,
 };
 
@@ -54,6 +57,8 @@ pub(crate) enum Store {
     Embedded(Embedded),
     #[cfg(feature = "replicated")]
     Replicated(Replicated),
+    /// The group as it was at a cut, or why the cut lacks it.
+    Pinned(Result<Arc<dyn Pinned>, String>),
 }
 
 #[derive(Debug)]
@@ -63,18 +68,27 @@ pub(crate) struct Group {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) turns: Arc<Turns>,
     pub(crate) handles: Handles,
+    pub(crate) outboxes: Arc<Outboxes>,
     /// The value of `tables.index_batch_rows`.
     pub(crate) step_rows: usize,
+    pub(crate) restoring: Restoring,
 }
 
 impl Group {
     /// Waits briefly for the store to open.
     #[purlin_macros::compiled_once]
     pub(crate) async fn opened(&self) -> Result<&Store, StoreError> {
+        self.check_not_restoring()?;
         match self.store.get() {
             Some(store) => Ok(store),
             None => self.store.forward(|it| Box::pin(async move { Ok(it) })).await,
         }
+    }
+
+    fn check_not_restoring(&self) -> Result<(), StoreError> {
+        let refusal =
+            self.restoring.refusal(|it| crate::capability::parts::is_closed(it, &self.name));
+        refusal.map_or(Ok(()), |why| Err(StoreError::Unavailable(why)))
     }
 
     pub(crate) async fn execute(&self, command: &Command<'_>) -> Result<Reply, TableError> {
@@ -85,6 +99,9 @@ impl Group {
     pub(crate) async fn send(&self, command: Vec<u8>) -> Result<Reply, TableError> {
         let reply = match self.opened().await? {
             Store::Embedded(store) => store.execute(command).await?,
+            Store::Pinned(_) => {
+                return Err(StoreError::Unusable("a backup only reads".to_owned()).into());
+            }
             #[cfg(feature = "replicated")]
             Store::Replicated(store) => {
                 let recovery = store.0.group().last_recovery();
@@ -136,6 +153,7 @@ impl Group {
     ) -> Result<Answer, TableError> {
         match self.opened().await? {
             Store::Embedded(store) => Box::pin(store.ask(question, age)).await,
+            Store::Pinned(store) => Box::pin(cut::ask(store, question)).await,
             #[cfg(feature = "replicated")]
             Store::Replicated(store) => match store.ask(question, age).await {
                 // A member that replays its log may not have reached the table's creation.
@@ -161,11 +179,14 @@ impl Group {
 
     /// Reads this node's copy, and blocks the thread meanwhile.
     pub(crate) fn local<T>(&self, read: impl FnOnce(&Rows) -> T) -> Result<T, StoreError> {
+        self.check_not_restoring()?;
         match self.store.get() {
             Some(Store::Embedded(store)) => store.local(read),
             #[cfg(feature = "replicated")]
             Some(Store::Replicated(store)) => store.local(read),
-            None => Err(StoreError::Unavailable(format!("the group {} is not open", self.name))),
+            Some(Store::Pinned(_)) | None => {
+                Err(StoreError::Unavailable(format!("the group {} is not open", self.name)))
+            }
         }
     }
 
@@ -184,6 +205,7 @@ impl Group {
     pub(crate) fn damage(&self) -> Option<String> {
         match self.store.get()? {
             Store::Embedded(store) => store.damage(),
+            Store::Pinned(_) => None,
             #[cfg(feature = "replicated")]
             Store::Replicated(store) => store.0.damage(),
         }

@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     Codec, Consistency, Definition, Entry, IndexState, Json, Row, TableError, TableInfo,
     Transaction,
+    column_types::ColumnTypes,
     definition::owned,
     machine::{self, Answer, Command, Header, Question, Schema, Time, row_key},
     store::{Freshness, Group},
@@ -42,6 +43,8 @@ pub struct Table<R> {
     pub(crate) group: Arc<Group>,
     /// Only its id, name and key stay current.
     pub(crate) schema: Arc<Schema>,
+    /// The declared types that this handle checks.
+    pub(crate) types: Option<Arc<ColumnTypes>>,
     is_lost: Arc<AtomicBool>,
     row: PhantomData<fn() -> R>,
 }
@@ -61,7 +64,7 @@ impl<R> fmt::Debug for Table<R> {
 impl<R> Table<R> {
     pub(crate) fn new(group: Arc<Group>, schema: Schema) -> Self {
         let is_lost = group.handles.add(&schema);
-        Self { group, schema: Arc::new(schema), is_lost, row: PhantomData }
+        Self { group, schema: Arc::new(schema), types: None, is_lost, row: PhantomData }
     }
 
     /// Returns the id, or 0 if a recovery has lost the table. No table has that id.
@@ -78,7 +81,8 @@ impl<R> Table<R> {
 
     pub(crate) fn with_type<T>(&self) -> Table<T> {
         let (group, schema) = (Arc::clone(&self.group), Arc::clone(&self.schema));
-        Table { group, schema, is_lost: Arc::clone(&self.is_lost), row: PhantomData }
+        let (types, is_lost) = (self.types.clone(), Arc::clone(&self.is_lost));
+        Table { group, schema, types, is_lost, row: PhantomData }
     }
 
     /// Returns the name.

@@ -1,25 +1,33 @@
 //! The groups of one node, and the tables in them.
 
-use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
+};
 
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use purlin_backend::{Deferred, FirstUse, Record, StoreError, StoreKind, wait_after};
 use purlin_core::{Advice, Clock};
-use purlin_host::DataDir;
+use purlin_host::{DataDir, restoring::Restoring};
 use tokio::time::Instant;
 
 use crate::{
-    Consistency, Definition, Json, Row, Table, TableError, TableInfo,
+    Codec as _, Consistency, Definition, Json, Row, Table, TableError, TableInfo,
     capability::STORE,
+    column_types::ColumnTypes,
     definition::{as_shard, is_group, split_name},
     limits::check_size,
     machine::{Answer, Command, Question, Reply, Schema},
+    outbox::Outboxes,
+    query::has_field,
     store::{Embedded, Freshness, Group, Store},
 };
 
 /// The group of Purlin's own tables.
-const SYSTEM_GROUP: &str = "purlin";
+pub(crate) const SYSTEM_GROUP: &str = "purlin";
 /// How long the creation of a table waits for its group, whose other voters may start later.
 const FORM_WITHIN: Duration = Duration::from_secs(30);
 const GROUPS_AT_ONCE: usize = 64;
@@ -51,14 +59,38 @@ pub(crate) struct Inner {
     pub(crate) groups: Mutex<BTreeMap<String, Arc<Group>>>,
     /// The tables whose changes the next backup includes, and the revision after which it does.
     pub(crate) tails: Mutex<BTreeMap<String, u64>>,
+    pub(crate) outboxes: Arc<Outboxes>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) tasks: FirstUse,
+    pub(crate) restoring: Restoring,
+}
+
+impl Inner {
+    pub(crate) fn new_group(
+        &self,
+        name: &str,
+        store: Deferred<Store>,
+        recoveries: Arc<AtomicU64>,
+    ) -> Group {
+        Group {
+            name: name.to_owned(),
+            store,
+            clock: Arc::clone(&self.clock),
+            turns: Arc::default(),
+            outboxes: Arc::clone(&self.outboxes),
+            handles: crate::store::Handles::new(recoveries),
+            step_rows: self.step_rows,
+            restoring: self.restoring.clone(),
+        }
+    }
 }
 
 /// Where the groups are stored.
 pub(crate) enum Source {
     /// The node has no data dir.
     Missing,
+    /// All groups are open, as they were at a cut.
+    Cut,
     Embedded(Arc<DataDir>),
     #[cfg(feature = "replicated")]
     Replicated(Arc<purlin_backend::GroupManager>),
@@ -77,7 +109,7 @@ impl Tables {
     /// An index that `R` does not declare is kept, so older code can open the table too.
     ///
     /// # Errors
-    /// The stored table has another key, an index cannot be built, or the group did not answer. It is safe
+    /// The stored table has another key, `R` changes the table but lacks the field of a stored index, an index cannot be built, or the group did not answer. It is safe
     /// to repeat.
     pub async fn open<R: Row>(&self) -> Result<Table<R>, TableError> {
         self.open_as(R::TABLE).await
@@ -88,8 +120,12 @@ impl Tables {
     /// # Errors
     /// As [`Tables::open`].
     pub async fn open_as<R: Row>(&self, name: &str) -> Result<Table<R>, TableError> {
+        if matches!(self.inner.source, Source::Cut) {
+            return Ok(self.find(name, Consistency::Linearizable).await?.with_type());
+        }
         let definition = Definition { name: name.to_owned(), ..Definition::of::<R>() };
-        let table = Box::pin(self.create(&definition)).await?.with_type::<R>();
+        check_not_reserved(name)?;
+        let table = self.create_for(&definition, R::row_fields()).await?.with_type::<R>();
         Box::pin(table.complete_indexes()).await?;
         Ok(table)
     }
@@ -101,24 +137,28 @@ impl Tables {
     /// The definition is invalid, the stored table has another key, or the group did not answer. It is
     /// safe to repeat.
     pub async fn create(&self, definition: &Definition) -> Result<Table<Json>, TableError> {
-        if split_name(&definition.name)?.1.starts_with('_') {
-            let text = format!(
-                "cannot create {}: names that begin with `_` are reserved",
-                definition.name
-            );
-            return Err(TableError::Invalid(text));
-        }
-        self.create_reserved(definition).await
+        check_not_reserved(&definition.name)?;
+        self.create_reserved(definition).await?.load_types(Freshness::Monotonic).await
     }
 
     /// As [`Tables::create`], also for names that begin with `_`. For Purlin's own crates.
-    #[purlin_macros::compiled_once]
     #[doc(hidden)]
     pub async fn create_reserved(
         &self,
         definition: &Definition,
     ) -> Result<Table<Json>, TableError> {
+        self.create_for(definition, None).await
+    }
+
+    /// `fields` are those of the caller's rows, if it knows them.
+    #[purlin_macros::compiled_once]
+    async fn create_for(
+        &self,
+        definition: &Definition,
+        fields: Option<&'static [&'static str]>,
+    ) -> Result<Table<Json>, TableError> {
         definition.check()?;
+        self.check_not_restoring(&definition.name)?;
         let group = match self.shard_of(&definition.name, true).await? {
             Some(shard) => shard,
             None => self.group(self.group_of(&definition.name)?)?,
@@ -138,20 +178,26 @@ impl Tables {
             }
         };
         if revision == 0 {
+            let floor = self.inner.restoring.restored_at("tables");
             #[cfg(feature = "replicated")]
-            if let Source::Replicated(manager) = &self.inner.source
-                && let Some(floor) = manager.last_loss().await
-            {
+            let floor = match &self.inner.source {
+                Source::Replicated(manager) => floor.max(manager.last_loss().await),
+                _ => floor,
+            };
+            if let Some(floor) = floor {
                 group.execute(&Command::Raise(floor)).await?;
             }
         }
-        match found.pop().filter(is_complete) {
-            Some(schema) => Ok(Table::new(group, schema)),
-            None => Table::define(group, definition.clone()).await,
+        match (found.pop(), fields) {
+            (Some(schema), _) if is_complete(&schema) => return Ok(Table::new(group, schema)),
+            (Some(schema), Some(fields)) => check_indexed_fields(&schema, fields)?,
+            _ => {}
         }
+        Table::define(group, definition.clone()).await
     }
 
-    /// Opens an existing table with JSON rows, whether or not a Rust type defines it.
+    /// Opens an existing table with JSON rows, whether or not a Rust type defines it. The handle checks the
+    /// column types that the table has declared by now.
     ///
     /// # Errors
     /// [`TableError::NotFound`], or the group did not answer.
@@ -169,6 +215,17 @@ impl Tables {
         name: &str,
         read: Consistency,
     ) -> Result<Table<Json>, TableError> {
+        // After any other read, this node has seen every earlier declaration.
+        let age =
+            if read == Consistency::Stale { Freshness::Of(read) } else { Freshness::Monotonic };
+        self.find(name, read).await?.load_types(age).await
+    }
+
+    /// As [`Tables::table_with`], but saves a read: the handle checks no declared types. For Purlin's own crates.
+    #[doc(hidden)]
+    #[purlin_macros::compiled_once]
+    pub async fn find(&self, name: &str, read: Consistency) -> Result<Table<Json>, TableError> {
+        self.check_not_restoring(name)?;
         let (group, shard) = (self.group_of(name)?, self.shard_of(name, false).await?);
         let is_open = shard.is_some() || self.inner.groups.lock().contains_key(group);
         if is_open || Box::pin(self.group_names()).await?.iter().any(|other| other == group) {
@@ -197,6 +254,8 @@ impl Tables {
     pub async fn list_available(
         &self,
     ) -> Result<(Vec<TableInfo>, BTreeMap<String, TableError>), TableError> {
+        // A restore of all tables may not have created their groups yet.
+        self.check_not_restoring("")?;
         let list = |name: String| async move {
             let listed = self.open_group(&name).schemas(&Question::List, Freshness::LATEST).await;
             (name, listed)
@@ -220,7 +279,11 @@ impl Tables {
     /// As [`Tables::table`].
     #[purlin_macros::compiled_once]
     pub async fn remove(&self, name: &str) -> Result<(), TableError> {
-        let table = self.table(name).await?;
+        let table = self.find(name, Consistency::Linearizable).await?;
+        // The types go first, so that a later table of this name cannot inherit them.
+        if !table.read_types(Freshness::Monotonic).await?.is_empty() {
+            table.update_types(&|_| Ok(ColumnTypes::new())).await?;
+        }
         table.group.execute(&Command::RemoveTable(table.id())).await.map(drop)
     }
 
@@ -238,6 +301,12 @@ impl Tables {
             Answer::Differences(differences) => Ok(differences),
             _ => Err(TableError::unreadable()),
         }
+    }
+
+    fn check_not_restoring(&self, table: &str) -> Result<(), StoreError> {
+        let refusal =
+            self.inner.restoring.refusal(|it| it.has(&crate::capability::parts::part_of(table)));
+        refusal.map_or(Ok(()), |why| Err(StoreError::Unavailable(why)))
     }
 
     fn group_of<'a>(&self, table: &'a str) -> Result<&'a str, TableError> {
@@ -277,7 +346,8 @@ impl Tables {
         if let Source::Replicated(manager) = &self.inner.source {
             names.extend(manager.instances().await?);
         }
-        names.retain(|name| is_group(name) && (self.is_system || name != SYSTEM_GROUP));
+        let is_cut = matches!(self.inner.source, Source::Cut);
+        names.retain(|name| (is_cut || is_group(name)) && (self.is_system || name != SYSTEM_GROUP));
         #[cfg(feature = "replicated")]
         names.extend(self.shard_names().await?);
         names.sort();
@@ -309,19 +379,14 @@ impl Tables {
         if let Some(group) = groups.get(name) {
             return Arc::clone(group);
         }
-        let group = Arc::new(Group {
-            name: name.to_owned(),
-            store: Deferred::new(&STORE, self.inner.kind),
-            clock: Arc::clone(&self.inner.clock),
-            turns: Arc::default(),
-            handles: crate::store::Handles::new(match &self.inner.source {
-                #[cfg(feature = "replicated")]
-                Source::Replicated(manager) => manager.last_recovery(),
-                _ => Arc::default(),
-            }),
-            step_rows: self.inner.step_rows,
-        });
-        if matches!(self.inner.source, Source::Missing) {
+        let recoveries = match &self.inner.source {
+            #[cfg(feature = "replicated")]
+            Source::Replicated(manager) => manager.last_recovery(),
+            _ => Arc::default(),
+        };
+        let store = Deferred::new(&STORE, self.inner.kind);
+        let group = Arc::new(self.inner.new_group(name, store, recoveries));
+        if matches!(self.inner.source, Source::Missing | Source::Cut) {
             group.store.set_error(missing());
             return group;
         }
@@ -347,7 +412,7 @@ impl Tables {
         }
         let Inner { source, record, clock, tasks, .. } = &*self.inner;
         let store = match (source, record.instance(&group.name).await?) {
-            (Source::Missing, _) => return Err(missing()),
+            (Source::Missing | Source::Cut, _) => return Err(missing()),
             (Source::Embedded(data), mut record) => {
                 let file = format!("tables_{}.rows", group.name);
                 let open = Embedded::open(
@@ -382,6 +447,32 @@ impl Table<Json> {
             _ => Err(TableError::unreadable()),
         }
     }
+}
+
+fn check_not_reserved(name: &str) -> Result<(), TableError> {
+    match split_name(name)?.1.starts_with('_') {
+        true => Err(TableError::Invalid(format!(
+            "cannot create {name}: names that begin with `_` are reserved"
+        ))),
+        false => Ok(()),
+    }
+}
+
+/// Refuses a change by code whose rows a stored index would refuse. After the change, the earlier code could not write either.
+fn check_indexed_fields(
+    Schema { name, indexes, .. }: &Schema,
+    fields: &[&str],
+) -> Result<(), TableError> {
+    for index in indexes.iter().filter(|it| it.definition.is_strict && it.is_maintained()) {
+        if let Some(field) = index.definition.fields.iter().find(|it| !has_field(fields, it)) {
+            let index = index.definition.name();
+            return Err(TableError::Invalid(format!(
+                "the table {name} has an index on {field}, which this row type lacks, so nothing was changed: keep the field, \
+                 or run `purlin table index remove {name} {index}` when no running code needs that index"
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn missing() -> StoreError {

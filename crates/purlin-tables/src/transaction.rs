@@ -3,26 +3,35 @@
 //! - `retry`: commits an attempt, and repeats it after a conflict
 //! - `turns`: lets the transactions of one node take turns at a busy row
 //! - `overlay`: adds a transaction's own writes to a page
+//! - `unknown_fields`: keeps the fields that the writer's type does not know
 
 mod overlay;
 mod retry;
 mod turns;
+mod unknown_fields;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+pub use self::retry::report_effect;
 use self::turns::Turn;
 pub(crate) use self::{
     retry::{run, run_counted},
     turns::Turns,
+    unknown_fields::{KeepUnknown, keep_unknown},
 };
 use crate::{
     Codec, Consistency, Definition, Entry, Json, Page, Query, Table, TableError, Tables, Write,
     limits::{READ_BYTES_MAX, READS_MAX, TRANSACTION_BYTES_MAX, WRITES_MAX, check_size},
-    machine::{Header, Put, Question, RangeCheck, RawPage, Select, Time, Ttl, encode},
+    machine::{
+        Header, PREFIX_BYTES, Put, Question, RangeCheck, RawPage, RawRow, Select, Time, Ttl,
+        encode, rows_prefix,
+    },
+    outbox::Letter,
     store::{Freshness, Group},
     write::RowChange,
 };
@@ -43,12 +52,19 @@ pub struct Transaction(Arc<Mutex<Attempt>>);
 struct Attempt {
     /// The group of the first table that was used.
     group: Option<Arc<Group>>,
+    /// That table.
+    first: Option<Table<Json>>,
+    letters: Vec<Letter>,
+    /// The table to which the letters were written.
+    outbox: Option<Table<Json>>,
     /// The last recovery against which that group's handles had been checked at that time.
     recovery: u64,
     /// The tag of that table, if it is in a sharded store.
     tag: Option<String>,
     reads: BTreeMap<Vec<u8>, (Option<Bytes>, Time)>,
     ranges: Vec<RangeCheck>,
+    /// The rows that the ranges have returned, by the prefix of their table and the rest of their key.
+    listed: BTreeMap<[u8; PREFIX_BYTES], BTreeMap<Bytes, Bytes>>,
     /// `None` deletes the row.
     writes: BTreeMap<Vec<u8>, Option<Put<Bytes>>>,
     /// The tables that may be written, if that is restricted.
@@ -77,7 +93,9 @@ struct Fence {
 
 impl Tables {
     /// Runs `body` on this node, and commits its writes if it returns `Ok`. It runs again whenever another
-    /// transaction has changed what it read, so it must have no other effects.
+    /// transaction has changed what it read, so it must have no other effects: use [`Transaction::enqueue`] and
+    /// [`Transaction::append`] for jobs and events. A write in `body` that bypasses the
+    /// transaction is refused if the transaction has read that row.
     ///
     /// # Limits
     /// All tables must be in one group, or have one tag. The attempts may take 10 s together, and the commit 10 s more.
@@ -172,6 +190,9 @@ impl Transaction {
 
     /// Inserts or replaces `row` at the commit, which also checks the unique indexes.
     ///
+    /// If the transaction has read the row, it keeps the stored fields that the Rust type does not know. To drop
+    /// them, delete the row first.
+    ///
     /// # Errors
     /// The row is invalid, a limit is reached, or the table is in another group.
     pub fn put<R: Codec>(&self, table: &Table<R>, row: &R) -> Result<(), TableError> {
@@ -228,6 +249,34 @@ impl Transaction {
         self.0.lock().writable = Some(tables);
     }
 
+    pub(crate) fn send(&self, letter: Letter) -> Result<(), TableError> {
+        let mut attempt = self.0.lock();
+        attempt.failure.clone().map_or(Ok(()), Err)?;
+        attempt.letters.push(letter);
+        let checked =
+            check_size("the number of jobs and appends", attempt.letters.len(), WRITES_MAX);
+        drop(attempt);
+        self.record(checked)
+    }
+
+    /// Writes the letters after the body has ended. A failure keeps the attempt from committing.
+    fn post_letters(&self) -> Option<BoxFuture<'_, ()>> {
+        let mut attempt = self.0.lock();
+        let letters = std::mem::take(&mut attempt.letters);
+        if letters.is_empty() || attempt.failure.is_some() {
+            return None;
+        }
+        let first = attempt.first.clone().ok_or_else(|| {
+            let text =
+                "the transaction uses no table, so it has no outbox: enqueue or append directly";
+            TableError::Invalid(text.to_owned())
+        });
+        Some(Box::pin(async move {
+            let outbox = self.record(async { self.post(&first?, letters).await }.await);
+            self.0.lock().outbox = outbox.ok();
+        }))
+    }
+
     pub(crate) async fn apply<T>(&self, write: &Write<T>) -> Result<(), TableError> {
         let Write { table, change, expected, .. } = write;
         if let (Ok(change), Some(expected)) = (change, *expected) {
@@ -247,7 +296,7 @@ impl Transaction {
         change: Result<RowChange, TableError>,
     ) -> Result<(), TableError> {
         self.with(table, |attempt| {
-            let RowChange { key, put } = change?;
+            let RowChange { key, put, keep_unknown } = change?;
             if table.id() != table.schema.id {
                 let text = format!("a recovery has lost {table:?}: open it again");
                 return Err(TableError::NotFound(text));
@@ -270,6 +319,12 @@ impl Transaction {
                 (put.as_mut().filter(|it| it.ttl == Ttl::Keep), earlier)
             {
                 put.ttl = earlier.as_ref().map_or(Ttl::Never, |earlier| earlier.ttl);
+            }
+            if let Some((put, keep_unknown)) = put.as_mut().zip(keep_unknown)
+                && let Some(replaced) = attempt.replaced_row(&key, put.version)
+                && let Some(merged) = keep_unknown(put.version, replaced, &put.json)
+            {
+                put.json = merged.into();
             }
             attempt.commit_bytes = attempt.commit_bytes + size(&put) - earlier.map_or(0, size);
             attempt.writes.insert(key, put);
@@ -322,6 +377,9 @@ impl Transaction {
             attempt.examined += page.examined;
             attempt.read_bytes += page.rows.iter().map(|row| row.stored.len()).sum::<usize>();
             attempt.commit_bytes += encode(&check).len();
+            let key = |row: &RawRow| row.position.slice(row.position.len() - row.key_bytes..);
+            let listed = attempt.listed.entry(rows_prefix(check.select.table)).or_default();
+            listed.extend(page.rows.iter().map(|row| (key(row), row.stored.clone())));
             overlay::add_writes(&mut page, &check.select, &attempt.writes);
             attempt.ranges.push(check);
             Ok(page)
@@ -378,6 +436,7 @@ impl Attempt {
         }
         let group = self.group.get_or_insert_with(|| {
             self.recovery = table.group.handles.checked();
+            self.first = Some(table.with_type());
             Arc::clone(&table.group)
         });
         if Arc::ptr_eq(group, &table.group) {
@@ -393,6 +452,22 @@ impl Attempt {
                 group.name, table.group.name
             ),
         }))
+    }
+
+    /// Returns the stored row if a query has returned it.
+    fn listed_row(&self, key: &[u8]) -> Option<&Bytes> {
+        let (prefix, rest) = key.split_first_chunk::<PREFIX_BYTES>()?;
+        self.listed.get(prefix)?.get(rest)
+    }
+
+    /// Returns the JSON that a put replaces, if this attempt has read the row and it has this version.
+    fn replaced_row(&self, key: &[u8], version: u32) -> Option<&[u8]> {
+        let read = self.reads.get(key).and_then(|(row, _)| row.as_ref());
+        let (header, stored) = Header::split(read.or_else(|| self.listed_row(key))?);
+        match self.writes.get(key) {
+            Some(own) => own.as_ref().filter(|it| it.version == version).map(|it| &it.json[..]),
+            None => (header.version == version).then_some(stored),
+        }
     }
 
     fn next_freshness(&mut self) -> Freshness {
@@ -439,7 +514,7 @@ impl<R> Table<R> {
         Ok(found.pop().map(|schema| Table::new(Arc::clone(&self.group), schema)))
     }
 
-    fn name_beside(&self, name: &str) -> String {
+    pub(crate) fn name_beside(&self, name: &str) -> String {
         match self.name().rsplit_once('.') {
             Some((group, _)) => format!("{group}.{name}"),
             None => name.to_owned(),

@@ -60,6 +60,11 @@ impl<'a> Object<'a> {
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
         self.0.iter().map(|(name, _)| &*name.0)
     }
+
+    /// Returns the name and the JSON of each field.
+    pub(crate) fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().map(|(name, value)| (&*name.0, value.get()))
+    }
 }
 
 impl<'de> Deserialize<'de> for Object<'de> {

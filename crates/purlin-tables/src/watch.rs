@@ -1,15 +1,12 @@
 //! Follows the changes of one table.
 
-use std::collections::VecDeque;
-
-use bytes::Bytes;
+use purlin_services::feed::{Cursor, Reader};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Codec, Json, Table, TableError,
-    machine::{Answer, ChangePage, Changes, Header, Question},
-    store::{Freshness, Group},
-    value::Object,
+    Codec, Json, Table, TableError, TableFeed,
+    machine::{Answer, Question},
+    store::Freshness,
 };
 
 /// A change of one row.
@@ -47,10 +44,7 @@ pub enum ChangeKind {
 #[derive(Debug)]
 pub struct Watch<R> {
     table: Table<R>,
-    delivered: u64,
-    /// The changes that were read and not delivered, and the revision up to which they are complete.
-    pending: VecDeque<(u32, ChangeKind, Bytes)>,
-    read: Option<u64>,
+    reader: Reader<TableFeed>,
 }
 
 impl<R: Codec> Table<R> {
@@ -58,7 +52,10 @@ impl<R: Codec> Table<R> {
     /// With 0 it starts at the table's creation.
     #[must_use]
     pub fn watch(&self, revision: u64) -> Watch<R> {
-        Watch { table: self.clone(), delivered: revision, pending: VecDeque::new(), read: None }
+        Watch {
+            table: self.clone(),
+            reader: Reader::unchecked(self.feed(), Cursor::at(None, revision)),
+        }
     }
 }
 
@@ -113,44 +110,14 @@ impl<R: Codec> Watch<R> {
     /// # Cancel safety
     /// Safe: no change is lost.
     pub async fn next(&mut self) -> Result<Change<R>, TableError> {
-        loop {
-            if let Some((_, kind, stored)) = self.pending.pop_front() {
-                let (Header { revision, .. }, json) = Header::split(&stored);
-                self.delivered = revision;
-                let row = (kind == ChangeKind::Put)
-                    .then(|| self.table.decode_row(&stored))
-                    .transpose()?;
-                let key = match Object::parse(json).ok().filter(|_| row.is_some()) {
-                    Some(row) => row.values(self.table.key()),
-                    None => String::from_utf8_lossy(json).into_owned(),
-                };
-                return Ok(Change { revision, kind, key: Json::parse(key)?, row });
-            }
-            // The revision may come from a node that is ahead of this one.
-            let age = if self.read.is_some() { Freshness::News } else { Freshness::LATEST };
-            let request =
-                Changes { table: Some(self.table.id()), after: self.position(), through: u64::MAX };
-            let page = self.table.group.changes(request, age).await?;
-            (self.pending, self.read) = (page.changes.into(), Some(page.position));
-        }
+        let next = self.reader.next().await;
+        self.table
+            .decode_change(&next.map_err(|it| it.or_gap(|_| TableError::Gap(self.position())))?)
     }
 
     /// Returns the revision up to which every change was delivered.
     #[must_use]
     pub fn position(&self) -> u64 {
-        self.read.filter(|_| self.pending.is_empty()).unwrap_or(self.delivered)
-    }
-}
-
-impl Group {
-    pub(crate) async fn changes(
-        &self,
-        request: Changes,
-        age: Freshness,
-    ) -> Result<ChangePage, TableError> {
-        match Box::pin(self.ask(&Question::Changes(request), age)).await? {
-            Answer::Changes(page) => Ok(page),
-            _ => Err(TableError::unreadable()),
-        }
+        self.reader.place().1
     }
 }

@@ -7,9 +7,10 @@ use futures_util::future::BoxFuture;
 
 use crate::{
     Codec, Json, Table, TableError, Transaction,
+    column_types::check_row,
     limits::{ROW_BYTES_MAX, TTL_MAX, check_size},
     machine::{Put, Ttl},
-    transaction,
+    transaction::{self, KeepUnknown, keep_unknown},
     value::Object,
 };
 
@@ -31,21 +32,28 @@ pub(crate) struct RowChange {
     pub(crate) key: Vec<u8>,
     /// `Err` deletes the row, and has its key as JSON.
     pub(crate) put: Result<Put<Bytes>, Json>,
+    /// `None` unless a Rust type has written the row.
+    pub(crate) keep_unknown: Option<KeepUnknown>,
 }
 
 impl<R: Codec> Table<R> {
     /// Inserts `row`, or replaces the row with its key. A replaced row's expiry is kept.
+    ///
+    /// With [`Write::if_revision`], the row also keeps the stored fields that its Rust type does not know.
     pub fn put(&self, row: &R) -> Write<u64> {
         let invalid =
             |why| TableError::Invalid(format!("cannot write a row of {}: {why}", self.name()));
         let change = row.encode_row().map_err(invalid).and_then(|json| {
             check_size("the size of a row in bytes", json.len(), ROW_BYTES_MAX)?;
-            let key = self.schema.key_of(&Object::parse(&json).map_err(TableError::Invalid)?)?;
+            let object = Object::parse(&json).map_err(TableError::Invalid)?;
+            let key = self.schema.key_of(&object)?;
+            self.types.iter().try_for_each(|it| check_row(it, &object)).map_err(invalid)?;
             let is_version_assumed = R::row_version().is_none();
             let version = R::row_version().unwrap_or(self.schema.version);
             Ok(RowChange {
                 key,
                 put: Ok(Put { json: json.into(), version, is_version_assumed, ttl: Ttl::Keep }),
+                keep_unknown: (!is_version_assumed).then_some(keep_unknown::<R>),
             })
         });
         Write { table: self.with_type(), change, expected: None, output: PhantomData }
@@ -53,8 +61,9 @@ impl<R: Codec> Table<R> {
 
     /// Deletes the row with `key`, if it exists.
     pub fn delete(&self, key: &R::Lookup) -> Write<bool> {
-        let change = Json::from_value(key)
-            .and_then(|it| Ok(RowChange { key: self.row_key(&it)?, put: Err(it) }));
+        let change = Json::from_value(key).and_then(|it| {
+            Ok(RowChange { key: self.row_key(&it)?, put: Err(it), keep_unknown: None })
+        });
         Write { table: self.with_type(), change, expected: None, output: PhantomData }
     }
 }

@@ -38,7 +38,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use minicbor::{Decode, Encode};
 
 pub use self::{
-    backup::{jobs_in_backup, kinds_in_backup},
+    backup::{jobs_in_backup, kinds_in_backup, paused_cron_in_backup},
     snapshot::{Restore, RestoreError},
 };
 use self::{
@@ -210,6 +210,7 @@ impl Engine {
                 Ok(Reply::Done)
             }
             Command::LoadBackup { page } => self.load_backup(&page),
+            Command::LoadRequests { replies } => Ok(self.load_requests(replies)),
             Command::Adopt { kind, jobs, publish } => self.adopt(*kind, jobs, publish),
             Command::Move { jobs } => self.move_jobs(jobs),
             Command::Check { moves } => {

@@ -24,9 +24,11 @@ pub mod sabotage;
 
 #[doc(hidden)]
 pub use deprecated::Answer;
-pub use engine::{Engine, Restore, RestoreError, jobs_in_backup, kinds_in_backup};
+pub use engine::{
+    Engine, Restore, RestoreError, jobs_in_backup, kinds_in_backup, paused_cron_in_backup,
+};
 pub use model::*;
 
 /// The behaviour version. It rises with each new command, and whenever the same commands would
 /// produce a different state. [`Command::since`] returns the version that a command needs.
-pub const VERSION: u32 = 2;
+pub const VERSION: u32 = 3;

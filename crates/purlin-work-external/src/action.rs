@@ -18,6 +18,7 @@ use serde_json::json;
 use crate::{
     command::{self, Command},
     json,
+    long_output::LongOutput,
     request::{self, Request},
     table::{Parsed, Table},
 };
@@ -26,6 +27,8 @@ const KEYS: &[&str] = &["command", "url", "tries", "timeout", "backoff"];
 /// The placeholders that every action has.
 pub(crate) const SCOPE: [&str; 6] =
     ["args", "job.id", "job.key", "job.try", "job.token", "job.tick"];
+/// Covers a deploy of the server.
+const UNREACHABLE_WITHIN: Duration = Duration::from_secs(900);
 const BACKOFF_MAX: Duration = Duration::from_secs(3_600);
 /// Shorter than the default timeout of a try, so that an unreachable server counts as not done.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -101,6 +104,10 @@ pub(crate) struct Action {
     pub(crate) tries: Option<u32>,
     pub(crate) timeout: Duration,
     pub(crate) backoff: Option<Backoff>,
+    /// The exit statuses after which a step's command has had no effect.
+    pub(crate) not_done: Vec<i32>,
+    /// How long a step's server may be unreachable before that uses its tries.
+    pub(crate) unreachable_within: Duration,
 }
 
 #[derive(Debug)]
@@ -117,8 +124,12 @@ pub(crate) type Stop<'a> = Pin<&'a mut (dyn Future<Output = ()> + Send + 'a)>;
 pub(crate) enum Failure {
     /// The try had no effect. Retry after the given time, or else after the backoff.
     NotDone(String, Option<Duration>),
+    /// No connection to the server was made.
+    Unreachable(String),
     /// The try had no effect, and another cannot succeed.
     Refused(String),
+    /// As `Refused`, and the server says that no earlier try had an effect either.
+    NeverDone(String),
     Unknown(String),
 }
 
@@ -126,8 +137,8 @@ impl Failure {
     pub(crate) fn into_error(self) -> JobError {
         match self {
             Self::NotDone(why, Some(delay)) => JobError::retry_after(delay, why),
-            Self::NotDone(why, None) | Self::Unknown(why) => why.into(),
-            Self::Refused(why) => JobError::discard(why),
+            Self::NotDone(why, None) | Self::Unreachable(why) | Self::Unknown(why) => why.into(),
+            Self::Refused(why) | Self::NeverDone(why) => JobError::discard(why),
         }
     }
 }
@@ -160,6 +171,8 @@ impl Action {
             tries: table.count("tries")?,
             timeout: timeout.unwrap_or_else(|| Duration::from_secs(default_timeout_s)),
             backoff: first_delay.map(|first| Backoff::exponential(first, first.max(BACKOFF_MAX))),
+            not_done: table.statuses("not_done")?.unwrap_or_else(|| vec![command::EXIT_NOT_DONE]),
+            unreachable_within: table.duration("unreachable_within")?.unwrap_or(UNREACHABLE_WITHIN),
         }))
     }
 
@@ -182,12 +195,15 @@ impl Action {
         job: &Job,
         values: &str,
         stop: Stop<'_>,
+        long: Arc<LongOutput>,
     ) -> Result<Json, Failure> {
         match &self.effect {
-            Effect::Command(command) => command.run(runners, job, values, stop).await,
+            Effect::Command(command) => {
+                command.run(runners, job, values, stop, &self.not_done, long).await
+            }
             Effect::Request(request) => {
                 let log = |bytes: &[u8]| job.log_bytes(bytes);
-                request.send(runners, &**job.work().clock(), values, stop, &log).await
+                request.send(runners, &**job.work().clock(), values, stop, &log, &long).await
             }
         }
     }

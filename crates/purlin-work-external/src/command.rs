@@ -2,12 +2,14 @@
 
 use std::{path::Path, pin::pin, sync::Arc};
 
-use purlin_programs::ExecSpec;
+use purlin_programs::{ExecSpec, once::OutputSink};
 use purlin_work::{Job, engine::Json};
 
 use crate::{
     action::{self, Failure, Runners, Stop},
-    json, script,
+    json,
+    long_output::LongOutput,
+    script,
     table::{Parsed, Table},
     template::{Place, Template},
 };
@@ -15,6 +17,8 @@ use crate::{
 pub(crate) const KEYS: &[&str] = &["env", "cwd", "user", "memory_mib"];
 /// The exit status after which no further try is made: `EX_DATAERR` of sysexits.h.
 pub(crate) const EXIT_REFUSED: i32 = 65;
+/// The exit status of a try without an effect, unless the file lists others: `EX_TEMPFAIL`.
+pub(crate) const EXIT_NOT_DONE: i32 = 75;
 /// The limit on `PURLIN_ARGS`. Linux allows 128 KiB for one variable.
 const ARGS_BYTES_MAX: usize = 120 << 10;
 const VARIABLES: &[(&str, &str)] = &[
@@ -101,6 +105,8 @@ impl Command {
         job: &Job,
         values: &str,
         stop: Stop<'_>,
+        not_done_statuses: &[i32],
+        long: Arc<LongOutput>,
     ) -> Result<Json, Failure> {
         let not_done = |why| Failure::NotDone(why, None);
         let args = json::one_line(job.args_json());
@@ -119,18 +125,25 @@ impl Command {
             was_stopped = true;
         };
         let job = job.clone();
-        let log = Arc::new(move |bytes: &[u8]| job.log_bytes(bytes));
-        let exited = program.run_once_copying(&variables, pause_max, pin!(stop), log).await;
+        let log: OutputSink = Arc::new(move |bytes| job.log_bytes(bytes));
+        let (kept, logged) = (Arc::clone(&long), Arc::clone(&log));
+        let keep: OutputSink = Arc::new(move |bytes| {
+            kept.push(bytes);
+            logged(bytes);
+        });
+        let exited =
+            program.run_with(&variables, pause_max, pin!(stop), Vec::new(), [keep, log]).await;
         let exited = exited.map_err(not_done)?;
         let output = if exited.stderr.bytes.is_empty() { &exited.stdout } else { &exited.stderr };
         let why = action::with_excerpt(&exited.description, output);
         match exited.status {
             // A program that was asked to stop may exit with any status before it has finished.
             _ if was_stopped => Err(Failure::Unknown(why)),
-            Some(0) => Ok(action::result(&exited.stdout, true)),
+            Some(0) => long.result(&exited.stdout, true),
+            Some(status) if not_done_statuses.contains(&status) => Err(not_done(why)),
             Some(EXIT_REFUSED) => Err(Failure::Refused(why)),
-            Some(_) => Err(not_done(why)),
-            None => Err(Failure::Unknown(why)),
+            // Most programs exit with 1 after an uncaught error, which may follow their effect.
+            _ => Err(Failure::Unknown(why)),
         }
     }
 }

@@ -20,6 +20,7 @@ mod capability;
 mod command;
 mod file;
 mod json;
+mod long_output;
 #[cfg(feature = "pipelines")]
 mod pipeline;
 mod registration;

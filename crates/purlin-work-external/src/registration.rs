@@ -167,7 +167,9 @@ fn worker(jobs: &[&(Kind, Arc<Action>)], runners: &Arc<Runners>) -> Worker {
             let (action, runners) = (Arc::clone(&action), Arc::clone(&runners));
             async move {
                 let values = action::values(&job, &job.key(), job.attempt(), None);
-                let result = action.run(&runners, &job, &values, pin!(job.cancelled())).await;
+                let result = action
+                    .run(&runners, &job, &values, pin!(job.cancelled()), Arc::default())
+                    .await;
                 result.map_err(Failure::into_error)
             }
         })

@@ -12,6 +12,7 @@ use purlin_work::engine::Json;
 use crate::{
     action::{self, Failure, Runners, Stop},
     json,
+    long_output::LongOutput,
     table::{Parsed, Table},
     template::{Place, Template, percent_encoded},
 };
@@ -19,6 +20,8 @@ use crate::{
 pub(crate) const KEYS: &[&str] = &["method", "headers", "body"];
 const METHODS: [Method; 5] =
     [Method::POST, Method::PUT, Method::PATCH, Method::GET, Method::DELETE];
+/// The header with which a server says that the call has had no effect.
+const EFFECT: &str = "purlin-effect";
 const FORM: &str = "application/x-www-form-urlencoded";
 const JOB_HEADERS: &[(&str, &str)] = &[
     ("idempotency-key", "key"),
@@ -168,13 +171,14 @@ impl Request {
         values: &str,
         mut stop: Stop<'_>,
         log: &(dyn Fn(&[u8]) + Sync),
+        long: &LongOutput,
     ) -> Result<Json, Failure> {
         let request = self.build(values).map_err(Failure::Refused)?;
         // Errors omit the path and the query, which may hold secrets.
         let server = request.uri().authority().map(ToString::to_string).unwrap_or_default();
         let client = runners.client();
         let incomplete = |error: purlin_http::Error| match error.outcome() {
-            Outcome::NotDone => Failure::NotDone(error.to_string(), None),
+            Outcome::NotDone => Failure::Unreachable(error.to_string()),
             Outcome::Unknown => Failure::Unknown(error.to_string()),
         };
         let (head, mut body) = tokio::select! {
@@ -192,8 +196,10 @@ impl Request {
                 () = &mut stop => break false,
             };
             match chunk {
-                Ok(Some(chunk)) if output.dropped == 0 => {
-                    log(&chunk);
+                Ok(Some(chunk)) if long.push(&chunk) || output.dropped == 0 => {
+                    if output.dropped == 0 {
+                        log(&chunk);
+                    }
                     output.push(&chunk);
                 }
                 Ok(None) => break true,
@@ -201,10 +207,16 @@ impl Request {
             }
         };
         if head.status.is_success() {
-            return Ok(action::result(&output, is_complete));
+            return long.result(&output, is_complete);
         }
         let why = action::with_excerpt(&answered, &output);
-        Err(failure(head.status, retry_after(&head.headers, clock.wall()), why))
+        let has_no_effect =
+            head.headers.get(EFFECT).is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(b"none"));
+        Err(match failure(head.status, retry_after(&head.headers, clock.wall()), why) {
+            Failure::Refused(why) if has_no_effect => Failure::NeverDone(why),
+            Failure::Unknown(why) if has_no_effect => Failure::NotDone(why, None),
+            other => other,
+        })
     }
 }
 

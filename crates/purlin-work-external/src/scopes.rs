@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use purlin_core::{Advice, Fnv1a};
+use purlin_core::{
+    Advice, Fnv1a,
+    event_types::{Linked, upcast},
+};
 use purlin_events::{Event, EventError, EventStore, HandlerError, Query, Subscription};
 use purlin_work::{Work, WorkError, engine::RefusalKind};
 use tokio::time::sleep;
@@ -77,7 +80,11 @@ impl ScopeTrigger {
         if event.is_forgotten() {
             return Ok(());
         }
-        let (key, payload) = self.target.read(event.data())?;
+        let data = match Linked::named(event.kind()) {
+            Some(known) => upcast(known.upcasters, event.schema(), event.data())?,
+            None => event.data().into(),
+        };
+        let (key, payload) = self.target.read(&data)?;
         // After a restore, a position can belong to another event.
         let id = Fnv1a::hash(event.id().as_bytes());
         let request = format!("event/{}/{}/{}/{id:x}", self.scope, self.name, event.position());

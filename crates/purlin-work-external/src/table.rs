@@ -65,6 +65,14 @@ impl<'a> Table<'a> {
         })
     }
 
+    pub(crate) fn statuses(&self, key: &str) -> Parsed<Option<Vec<i32>>> {
+        let status =
+            |it: &Value| i32::try_from(it.as_integer()?).ok().filter(|it| (1..256).contains(it));
+        self.read(key, "a list of exit statuses from 1 to 255, such as [1, 75]", &|value| {
+            value.as_array()?.iter().map(status).collect()
+        })
+    }
+
     pub(crate) fn switch(&self, key: &str) -> Parsed<bool> {
         Ok(self.read(key, "true or false", &Value::as_bool)? == Some(true))
     }

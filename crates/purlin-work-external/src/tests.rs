@@ -18,6 +18,7 @@ use tokio::{
 use crate::{
     FileError, Host, Trigger, WorkFile,
     action::{Action, Effect, Failure, Runners},
+    long_output::LongOutput,
     template::{Place, Template},
 };
 
@@ -151,7 +152,8 @@ async fn a_response_is_done_not_done_refused_or_unknown() {
     let (runners, values) = (Runners::default(), r#"{"args": "END", "job": {"key": "k7"}}"#);
     let call = async |response: &str| {
         let (clock, stop) = (SystemClock::new(), pin!(pending::<()>()));
-        let sent = request.send(&runners, &clock, values, stop, &|_| {});
+        let long = LongOutput::default();
+        let sent = request.send(&runners, &clock, values, stop, &|_| {}, &long);
         let (result, received) = tokio::join!(sent, respond(&listener, response));
         assert!(received.contains("idempotency-key: k7\r\n"));
         result.map(|json| serde_json::from_str::<Value>(&json).unwrap())
@@ -162,6 +164,14 @@ async fn a_response_is_done_not_done_refused_or_unknown() {
     let busy = call("429 Busy\r\nretry-after: 7\r\n\r\n").await;
     assert!(matches!(busy, Err(Failure::NotDone(_, Some(it))) if it == Duration::from_secs(7)));
     assert!(matches!(call("422 No\r\n\r\n").await, Err(Failure::Refused(_))));
+    assert!(matches!(
+        call("422 No\r\nPurlin-Effect: None\r\n\r\n").await,
+        Err(Failure::NeverDone(_))
+    ));
+    assert!(matches!(
+        call("500 No\r\npurlin-effect: none\r\n\r\n").await,
+        Err(Failure::NotDone(..))
+    ));
     let dates = "date: Sun, 06 Nov 1994 08:49:37 GMT\r\nretry-after: Sun, 06 Nov 1994 08:51:37 GMT";
     let busy = call(&format!("503 Busy\r\n{dates}\r\n\r\n")).await;
     assert!(matches!(busy, Err(Failure::NotDone(_, Some(it))) if it == Duration::from_secs(120)));
@@ -200,6 +210,27 @@ async fn a_step_that_is_refused_after_an_unknown_try_is_still_undone() {
         }
     };
     tokio::time::timeout(Duration::from_secs(120), until_refund).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_step_with_a_long_response_is_undone_with_its_result() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let text = format!(
+        "[[workflows.w.steps]]\nname = 'pay'\nurl = '{url}/pay'\nundo.url = '{url}/refund/{{result.id}}'\n\
+         [[workflows.w.steps]]\nname = 'ship'\nurl = '{url}/ship'"
+    );
+    let work = TestWork::live();
+    work.serve_workflow(parse(&text).unwrap().workflows().remove(0)).await.unwrap();
+    work.job("w", &"END").enqueue().await.unwrap();
+    let until_refund = async {
+        let long = json!({"id": "ch7", "log": "x".repeat(300_000)});
+        respond(&listener, &format!("200 OK\r\n\r\n{long}")).await;
+        respond(&listener, "422 No\r\n\r\n").await;
+        respond(&listener, "200 OK\r\n\r\n").await
+    };
+    let refund = tokio::time::timeout(Duration::from_secs(120), until_refund).await.unwrap();
+    assert!(refund.contains("/refund/ch7"), "{refund}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -416,7 +447,9 @@ async fn a_call_whose_body_stalls_after_a_2xx_is_done_at_its_timeout() {
     };
     let (runners, clock) = (Runners::default(), SystemClock::new());
     let log = |_: &[u8]| has_status.notify_one();
-    let result = request.send(&runners, &clock, r#"{"args":1}"#, pin!(stop), &log).await;
+    let result = request
+        .send(&runners, &clock, r#"{"args":1}"#, pin!(stop), &log, &LongOutput::default())
+        .await;
     assert!(result.unwrap().contains("truncated"));
 }
 

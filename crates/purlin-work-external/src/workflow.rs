@@ -12,6 +12,7 @@ use purlin_work::{
 
 use crate::{
     action::{self, Action, Failure, Runners, StepValues},
+    long_output::{LongOutput, RESULT},
     table::{Parsed, Table},
     template::is_word,
 };
@@ -94,10 +95,14 @@ impl Definition {
         if let Some(release) = &self.pin {
             workflow = workflow.pin(release);
         }
-        let handler = |action: &Arc<Action>, root: &'static str| {
+        let handler = |action: &Arc<Action>, root: &'static str, undo: Option<&Arc<Action>>| {
             let (action, runners) = (Arc::clone(action), Arc::clone(runners));
+            let needed = Vec::from_iter(
+                undo.iter().flat_map(|it| it.paths_within(RESULT)).map(String::from),
+            );
             move |step: Step, input: Json| {
-                run_step(Arc::clone(&action), Arc::clone(&runners), step, root, input)
+                let long = LongOutput::new(needed.clone());
+                run_step(Arc::clone(&action), Arc::clone(&runners), step, (root, input), long)
             }
         };
         for (name, step) in &self.steps {
@@ -115,9 +120,9 @@ impl Definition {
                 options = options.undo(&undo_name);
                 let options = step_options(&undo_name, undo, runners);
                 let options = if *undo_by_key { options.by_key() } else { options };
-                workflow = workflow.undo(options, handler(undo, "result"));
+                workflow = workflow.undo(options, handler(undo, RESULT, None));
             }
-            workflow = workflow.step(options, handler(action, "steps"));
+            workflow = workflow.step(options, handler(action, "steps", undo.as_ref()));
         }
         workflow
     }
@@ -161,19 +166,30 @@ impl StepKind {
             let within = table.duration("within")?;
             return Ok(Self::Signal { signal: signal.to_owned(), within });
         }
-        let action = Action::parse(table, STEP_KEYS, scope, dir)?;
+        let action = parse_action(table, STEP_KEYS, scope, dir)?;
         let (mut undo, mut undo_by_key, is_pivot) = (None, false, table.switch("pivot")?);
         if let Some(table) = table.table("undo")? {
             if is_pivot {
                 return Err(table.error("", &"a pivot step is never undone: remove one of the two"));
             }
             undo_by_key = table.switch("by_key")?;
-            let own = ["job.step_key"].into_iter().chain((!undo_by_key).then_some("result"));
+            let own = ["job.step_key"].into_iter().chain((!undo_by_key).then_some(RESULT));
             let scope: Vec<_> = action::SCOPE.into_iter().chain(own).map(String::from).collect();
-            undo = Some(Action::parse(&table, &["by_key"], &scope, dir)?);
+            undo = Some(parse_action(&table, &["by_key"], &scope, dir)?);
         }
         Ok(Self::Action { action, undo, undo_by_key, is_pivot })
     }
+}
+
+/// A job is retried whatever its outcome, so only a step has the keys that decide it.
+fn parse_action(
+    table: &Table<'_>,
+    keys: &[&str],
+    scope: &[String],
+    dir: &Path,
+) -> Parsed<Arc<Action>> {
+    let own = if table.get("command").is_some() { "not_done" } else { "unreachable_within" };
+    Action::parse(table, &[keys, &[own]].concat(), scope, dir)
 }
 
 fn step_options(name: &str, action: &Action, runners: &Runners) -> StepOptions {
@@ -196,15 +212,15 @@ async fn run_step(
     action: Arc<Action>,
     runners: Arc<Runners>,
     step: Step,
-    root: &str,
-    input: Json,
+    (root, input): (&str, Json),
+    long: LongOutput,
 ) -> Result<Json, JobError> {
     let own = StepValues { original_key: step.original_key(), root, input: &input };
     let values = action::values(step.job(), step.key(), step.attempt(), Some(own));
     step.job().log(format_args!("[{}, try {}]", step.name(), step.attempt()));
     let mut reason = None;
     let stop = async { reason = Some(until_stop(&action, &step).await) };
-    let result = action.run(&runners, step.job(), &values, pin!(stop)).await;
+    let result = action.run(&runners, step.job(), &values, pin!(stop), Arc::new(long)).await;
     match (result, reason) {
         (Ok(result), _) => Ok(result),
         // The runner drops this try shortly. An error would cost a try, and start the next here.
@@ -215,7 +231,10 @@ async fn run_step(
         (Err(Failure::Unknown(why)), _) => Err(step.unknown(why)),
         // Unlike `discard`, this does not claim that earlier tries had no effect.
         (Err(Failure::Refused(why)), _) => Err(JobError::cancel(why)),
-        (Err(other @ Failure::NotDone(..)), _) => Err(other.into_error()),
+        (Err(Failure::Unreachable(why)), _) => {
+            Err(step.unreachable(why, action.unreachable_within))
+        }
+        (Err(other @ (Failure::NotDone(..) | Failure::NeverDone(_))), _) => Err(other.into_error()),
     }
 }
 

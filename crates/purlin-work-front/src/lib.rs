@@ -15,7 +15,7 @@ use purlin_handler::{Context, Group, Module, console_files};
 pub use self::commands::commands;
 pub use self::requests::prepare_job;
 #[doc(hidden)]
-pub use self::routes::work_problem;
+pub use self::routes::{jobs::build_jobs, work_problem};
 
 /// Returns the routes and the console pages.
 pub fn module<S: AsRef<Context>>() -> Module<S> {

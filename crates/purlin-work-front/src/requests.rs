@@ -78,7 +78,7 @@ pub(crate) struct JobRequest {
 }
 
 impl JobRequest {
-    fn parse(json: &str) -> Parsed<Self> {
+    pub(crate) fn parse(json: &str) -> Parsed<Self> {
         Self::read(&Fields::parse(json, JOB_FIELDS)?)
     }
 

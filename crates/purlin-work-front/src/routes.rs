@@ -3,7 +3,7 @@
 //! In a cluster that has never used jobs, an empty engine answers. Only an enqueue or the creation
 //! of a queue starts the service.
 
-mod jobs;
+pub(crate) mod jobs;
 mod queues;
 mod workflows;
 

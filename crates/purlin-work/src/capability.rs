@@ -4,10 +4,12 @@
 mod drain;
 #[cfg(feature = "cluster")]
 mod facts;
+mod gate;
 mod keys;
 mod metrics;
 mod section;
 mod startup;
+pub(crate) mod transactions;
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -18,6 +20,7 @@ use purlin_host::{
     Alarm, Backup, BoxError, Capability, Facts, Grant, GroupMembers, Host, Metric, Objection,
     Reserved, Service, StopPhase,
     config::{ConfigError, KeySpec, Problem, Settings},
+    cut::{Absent, Participant},
 };
 use purlin_store::RealDisk;
 use purlin_tables::TablesCapability;
@@ -124,7 +127,8 @@ impl Capability for WorkCapability {
         let mut settings = work_settings(host, &section, &mut files);
         let is_leader = Arc::<IsLeader>::default();
         settings.history = history(host, &section, &files, Arc::clone(&is_leader)).map(Arc::new);
-        let work = Work::start(store.clone(), settings);
+        settings.restoring = host.restoring().clone();
+        let work = Work::start(Arc::new(gate::Gate::new(Arc::clone(&store), host)), settings);
         let service = JobService {
             tasks: Arc::new(FirstUse::new(Handle::current())),
             backup: (work.inner.history.clone())
@@ -166,6 +170,7 @@ impl Capability for WorkCapability {
                 crate::store::WorkMachine::raise,
             );
         }
+        transactions::register(host, &service);
         if starts_now {
             service.tasks.start();
         }
@@ -258,6 +263,19 @@ impl JobService {
             // Cannot fail, because `self` owns the sender.
             drop(is_stored.wait_for(|it| *it).await);
         }
+    }
+
+    /// Returns what takes part in a cut for a store that is used and is no Raft group.
+    #[doc(hidden)]
+    #[purlin_macros::compiled_once]
+    pub async fn pin(&self) -> Vec<Box<dyn Participant>> {
+        if self.store.kind == WorkStore::Replicated || self.if_started().is_none() {
+            return Vec::new();
+        }
+        let absent = |error: StoreError| {
+            vec![Box::new(Absent(STORE.group.to_owned(), error.to_string())) as _]
+        };
+        self.store.forward(Store::pin).await.unwrap_or_else(absent)
     }
 
     /// Returns the handle if the service has started. Does not start it.
@@ -382,6 +400,10 @@ impl Store for DeferredStore {
 
     fn poll<'a>(&'a self, query: &'a Query, within: Duration) -> StoreFuture<'a, QueryResult> {
         self.forward(move |store| store.poll(query, within))
+    }
+
+    fn history(&self) -> StoreFuture<'_, Option<u64>> {
+        self.forward(|store| store.history())
     }
 
     fn close(&self) -> BoxFuture<'_, ()> {

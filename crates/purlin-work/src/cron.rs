@@ -176,6 +176,17 @@ impl Work {
         })
     }
 
+    /// Pauses those of `names` that are running. It writes to the store itself, which only a restore may use.
+    #[doc(hidden)]
+    pub async fn restore_pauses(&self, names: &[String]) -> Result<(), WorkError> {
+        for entry in self.cron_entries().await? {
+            if entry.next_at.is_some() && names.contains(&entry.name) {
+                self.store().execute(&[advance(&entry, Vec::new(), None)]).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// A paused entry has no next tick, which every release treats as never due.
     async fn set_cron_paused(&self, name: &str, paused: bool) -> Result<CronView, WorkError> {
         let mut entry = self.cron_entry(name).await?;

@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 use crate::{
     Archive, Work, WorkError,
     backoff::millis,
+    backup::PART,
     cron,
     driver::Message,
     runner::{Input, Status},
@@ -71,6 +72,13 @@ impl Work {
         }
     }
 
+    /// Waits while a restore holds the background work.
+    pub(crate) async fn wait_for_restore(&self) {
+        if self.inner.restoring.holds(PART) {
+            Box::pin(self.inner.restoring.wait_for(PART, false)).await;
+        }
+    }
+
     /// Delays a periodic poll while the store is distant, this node has neither a session nor an
     /// archive, and `is_needed` returns false. The store's members fire timers and move jobs.
     pub(crate) async fn stand_by(&self, is_needed: impl Fn() -> bool) {
@@ -101,6 +109,7 @@ async fn follow(work: &Work, archiver_idle: &watch::Sender<bool>) {
     let mut failures = FailureLog::new("claim jobs or fire their timers");
     loop {
         work.stand_by(|| false).await;
+        work.wait_for_restore().await;
         let Status { session, cancelling, .. } = status.borrow_and_update().clone();
         let archives = *idle.borrow_and_update();
         let query = Query::Duties { runner: session.clone(), cancelling, timers, archives };
@@ -116,6 +125,9 @@ async fn follow(work: &Work, archiver_idle: &watch::Sender<bool>) {
             failures.check(Err(answer.err().unwrap_or_else(WorkError::unexpected))).await;
             continue;
         };
+        if work.inner.restoring.holds(PART) {
+            continue;
+        }
         timers = duties.timers;
         due_at = timers
             .wait_ms(duties.now)

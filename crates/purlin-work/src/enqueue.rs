@@ -5,8 +5,10 @@ use std::{fmt, marker::PhantomData, mem, time::Duration};
 use futures_util::future::BoxFuture;
 use purlin_backend::json;
 use purlin_core::WallTime;
+use purlin_tables::report_effect;
 use purlin_work_engine::{
-    Command, Enqueued, JobId, Json, NewJob, Query, QueryResult, Reply, RunIf,
+    Command, Engine, Enqueued, JobId, Json, NewJob, Now, Query, QueryResult, RefusalKind, Reply,
+    RunIf,
 };
 use serde::Serialize;
 use serde_json::Value;
@@ -136,6 +138,7 @@ impl<R> Enqueue<R> {
     /// # Cancel safety
     /// If the future is dropped, the outcome is unknown.
     pub async fn enqueue(self) -> Result<JobHandle<R>, WorkError> {
+        report_effect("job", "tx.enqueue");
         let (work, job) = self.build().await?;
         let enqueued = work.insert(work.request_key(), vec![job]).await?;
         Ok(JobHandle::new(work, *enqueued.first().ok_or_else(WorkError::unexpected)?))
@@ -148,6 +151,15 @@ impl<R> Enqueue<R> {
     pub async fn build(self) -> Result<(Work, NewJob), WorkError> {
         let job = self.draft.build(&self.work, &mut Vec::new()).await?;
         Ok((self.work, job))
+    }
+}
+
+/// Finds an invalid job with an empty engine, while the caller can still roll its transaction back.
+pub(crate) fn check(job: NewJob) -> Result<(), WorkError> {
+    let trial = Command::Enqueue { request: String::new(), jobs: vec![job] };
+    match Engine::default().apply(Now::default(), trial) {
+        Reply::Refused(refusal) if refusal.kind == RefusalKind::Invalid => Err(refusal.into()),
+        _ => Ok(()),
     }
 }
 
@@ -242,6 +254,7 @@ impl Work {
         // With an `async fn`, rustc cannot prove that a caller who passes `iter().map(..)` is `Send`.
         let drafts: Drafts<'a> = Box::new(jobs.into_iter().map(|job| job.draft));
         Box::pin(async move {
+            report_effect("job", "tx.enqueue");
             let mut stored = Vec::new();
             match self.insert_in_chunks(drafts, &mut stored).await {
                 Ok(()) => Ok(self.handles(stored)),
@@ -267,6 +280,7 @@ impl Work {
         key: &str,
         jobs: Vec<Enqueue<R>>,
     ) -> Result<Vec<JobHandle<R>>, WorkError> {
+        report_effect("job", "tx.enqueue");
         let jobs = self.build_all(jobs).await?;
         Ok(self.handles(self.insert(key.to_owned(), jobs).await?))
     }
@@ -393,6 +407,7 @@ impl Batch {
     /// # Errors
     /// The batch is refused if it has no job, more than 10,000 jobs or more than 2 MiB.
     pub async fn enqueue(self) -> Result<EnqueuedBatch, WorkError> {
+        report_effect("job", "tx.enqueue");
         let Self { work, key: request, jobs, callbacks } = self;
         let (jobs, callbacks) = (work.build_all(jobs).await?, work.build_all(callbacks).await?);
         match work.execute(Command::EnqueueBatch { request, jobs, callbacks }).await? {

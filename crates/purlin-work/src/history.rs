@@ -25,6 +25,7 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
+use purlin_host::cut::Cut;
 use purlin_work_engine::{
     Engine, JobId, JobRecord, Now, Query, QueryResult, Retention, limits::NAME_BYTES_MAX,
 };
@@ -79,6 +80,11 @@ trait Rows: Send + Sync {
 
     /// Removes the ended jobs among `ids`, and returns their ids.
     fn delete<'a>(&'a self, ids: &'a [JobId]) -> StoreFuture<'a, Vec<JobId>>;
+
+    /// Returns the rows as they were at `cut`, if they are not in tables.
+    fn at(&self, _: &Cut) -> Result<Box<dyn Rows>, String> {
+        Err("tables have a part of their own".to_owned())
+    }
 
     /// Copies every change of a job, if the rows are a mirror of the engine.
     fn mirror<'a>(&'a self, _: &'a Work) -> BoxFuture<'a, ()> {

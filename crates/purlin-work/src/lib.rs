@@ -35,6 +35,8 @@ mod adoption;
 mod alarms;
 mod archive;
 mod backoff;
+#[doc(hidden)]
+pub mod backup;
 mod batcher;
 mod capability;
 #[cfg(feature = "conformance")]
@@ -46,6 +48,7 @@ mod driver;
 mod duties;
 mod enqueue;
 mod error;
+mod feed;
 mod handle;
 mod history;
 mod job;
@@ -65,6 +68,8 @@ mod work;
 mod worker;
 pub mod workflow;
 
+#[doc(hidden)]
+pub use self::capability::transactions::letter;
 pub use alarms::Alarms;
 pub use archive::Archive;
 pub use backoff::Backoff;
@@ -72,6 +77,7 @@ pub use capability::{JobService, WorkCapability, WorkSection, WorkStore};
 pub use cron::Cron;
 pub use enqueue::{Batch, Enqueue, EnqueuedBatch};
 pub use error::{JobError, WaitError, WorkError};
+pub use feed::JobFeed;
 pub use handle::JobHandle;
 pub use job::Job;
 pub use keys::Keys;

@@ -40,7 +40,7 @@ mod monitor;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use purlin_work_engine::{Command, Engine, NewJob, Now, RefusalKind, Reply};
+use purlin_work_engine::NewJob;
 use sqlx::{Executor as _, PgConnection};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -128,13 +128,7 @@ impl<R> Enqueue<R> {
 async fn insert(transaction: &mut PgConnection, job: NewJob) -> Result<(), WorkError> {
     let json =
         serde_json::to_string(&job).map_err(|error| WorkError::Invalid(error.to_string()))?;
-    // An empty engine finds an invalid job now, while the caller can still roll back.
-    let trial = Command::Enqueue { request: String::new(), jobs: vec![job] };
-    if let Reply::Refused(refusal) = Engine::default().apply(Now::default(), trial)
-        && refusal.kind == RefusalKind::Invalid
-    {
-        return Err(WorkError::Refused(refusal));
-    }
+    crate::enqueue::check(job)?;
     let insert = sqlx::query("INSERT INTO purlin_outbox (job) VALUES ($1)").bind(&*json);
     // A named statement would stay in a session that a pooler gives to other clients.
     let Err(error) = transaction.fetch_all(insert.persistent(false)).await else { return Ok(()) };

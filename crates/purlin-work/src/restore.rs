@@ -1,7 +1,7 @@
 //! Restores the kinds of a backup, and compares its pages with the store.
 
 use purlin_work_engine::{
-    JobFilter, JobId, JobView, Query, QueryResult, jobs_in_backup, kinds_in_backup,
+    Command, JobFilter, JobId, JobView, Query, QueryResult, jobs_in_backup, kinds_in_backup,
 };
 
 use crate::{Kind, Work, WorkError, adoption, store::StoreError};
@@ -40,6 +40,19 @@ impl Work {
                     "the kinds of the backup are not restored, so their next registration may \
                      change the queue and priority of restored jobs"
                 );
+                Ok(())
+            }
+            result => result.map(drop),
+        }
+    }
+
+    /// Executes a [`Command::load_requests`]. If the store has older members, this logs a warning.
+    #[doc(hidden)]
+    #[purlin_macros::compiled_once]
+    pub async fn restore_requests(&self, command: Command) -> Result<(), WorkError> {
+        match self.send_adoptions(&[command]).await {
+            Err(WorkError::Store(error @ StoreError::Unusable(_))) => {
+                tracing::warn!(%error, "the request keys of the backup are not restored, so a repeated request adds a job");
                 Ok(())
             }
             result => result.map(drop),

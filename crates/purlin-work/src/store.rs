@@ -13,8 +13,10 @@
 
 mod embedded;
 pub(crate) mod format;
+pub(crate) mod numbering;
+pub(crate) mod pinned;
 #[cfg(feature = "postgres")]
-mod postgres;
+pub(crate) mod postgres;
 mod replica;
 #[cfg(feature = "replicated")]
 mod replicated;
@@ -27,6 +29,7 @@ pub(crate) use purlin_backend::database;
 pub use purlin_backend::{BATCH_BYTES_MAX, StoreError};
 #[cfg(feature = "postgres")]
 pub use purlin_backend::{DatabaseUrl, postgres_options};
+use purlin_host::cut::Participant;
 use purlin_work_engine::{Command, Query, QueryResult, Reply};
 
 pub use self::embedded::{EmbeddedConfig, EmbeddedStore};
@@ -75,4 +78,16 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
 
     /// Ends waiting polls, refuses further requests, and releases files and connections.
     fn close(&self) -> BoxFuture<'_, ()>;
+
+    /// Returns a number that identifies the history on every node, unless the store is local.
+    #[doc(hidden)]
+    fn history(&self) -> StoreFuture<'_, Option<u64>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    /// Returns what takes part in a cut, unless the store is a Raft group.
+    #[doc(hidden)]
+    fn pin(&self) -> StoreFuture<'_, Vec<Box<dyn Participant>>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
 }

@@ -14,6 +14,7 @@ use std::{
 
 use parking_lot::Mutex;
 use purlin_core::{Clock, NodeId, Rng, watch};
+use purlin_host::restoring::Restoring;
 use purlin_services::keeper::safety_margin;
 #[cfg(feature = "postgres")]
 use purlin_work_engine::JobRef;
@@ -70,6 +71,7 @@ pub struct Settings {
     pub outbox: Option<crate::store::DatabaseUrl>,
     /// Where ended jobs move. Without it, the engine deletes them at its bounds.
     pub(crate) history: Option<Arc<History>>,
+    pub(crate) restoring: Restoring,
 }
 
 impl Settings {
@@ -89,6 +91,7 @@ impl Settings {
             #[cfg(feature = "postgres")]
             outbox: None,
             history: None,
+            restoring: Restoring::default(),
         }
     }
 }
@@ -116,6 +119,7 @@ pub struct Work {
 
 pub(crate) struct Inner {
     pub(crate) store: Arc<dyn Store>,
+    pub(crate) restoring: Restoring,
     /// The identity and lease of the first session, without kinds.
     pub(crate) runner: RunnerSpec,
     pub(crate) request_timeout: Duration,
@@ -179,12 +183,15 @@ impl Work {
         let id = RunnerId { node: node.name.to_string(), incarnation: node.incarnation.0, session };
         let (messages, inbox) = mpsc::unbounded_channel();
         let store: Arc<dyn Store> = match settings.history.clone() {
-            Some(history) => Arc::new(HistoryStore { store, history }),
+            Some(history) => {
+                Arc::new(HistoryStore::new(store, history, settings.restoring.clone()))
+            }
             None => store,
         };
         let inner = Arc::new(Inner {
             store,
             history: settings.history,
+            restoring: settings.restoring,
             runner: RunnerSpec { id, lease_ms: millis(lease), ..RunnerSpec::default() },
             request_timeout,
             keys,

@@ -235,6 +235,8 @@ pub use purlin_net as net;
 pub use purlin_pipeline as pipelines;
 #[doc(inline)]
 pub use purlin_process as process;
+#[doc(inline)]
+pub use purlin_process::deploy;
 #[cfg(feature = "programs")]
 #[doc(inline)]
 pub use purlin_programs as programs;
@@ -253,6 +255,9 @@ pub use purlin_ring as ring;
 #[cfg(any(feature = "names", feature = "coordination", feature = "etcd"))]
 #[doc(inline)]
 pub use purlin_services as services;
+#[cfg(any(feature = "coordination", feature = "tables"))]
+#[doc(inline)]
+pub use purlin_services::feed;
 #[cfg(feature = "shards")]
 #[doc(inline)]
 pub use purlin_shards as shards;

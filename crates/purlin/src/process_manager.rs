@@ -39,7 +39,8 @@ enum Action {
 #[must_use]
 pub struct ProcessManager {
     name: String,
-    routes: Vec<(&'static str, Route)>,
+    /// The name and the path of each type, and its route.
+    routes: Vec<(&'static str, Option<&'static str>, Route)>,
     is_only_new: bool,
 }
 
@@ -62,7 +63,7 @@ impl ProcessManager {
         let route = move |event: &Event| {
             Ok(prepare(event, event.decode()?).map(|job| Action::Start(job.returning())))
         };
-        self.routes.push((E::NAME, Box::new(route)));
+        self.routes.push((E::NAME, E::PATH, Box::new(route)));
         self
     }
 
@@ -82,7 +83,7 @@ impl ProcessManager {
                 (JobRef::Key { kind: kind.clone(), key }, serde_json::to_string(&decoded)?);
             Ok(Some(Action::Signal { to, name, payload }))
         };
-        self.routes.push((E::NAME, Box::new(route)));
+        self.routes.push((E::NAME, E::PATH, Box::new(route)));
         self
     }
 
@@ -94,10 +95,11 @@ impl ProcessManager {
         if self.routes.is_empty() {
             return Err(EventError::Invalid(format!("{} handles no event", self.name)));
         }
-        let query = Query::all().of_kinds(self.routes.iter().map(|(kind, _)| *kind));
+        let query = Query::all().of_kinds(self.routes.iter().map(|(kind, ..)| *kind));
+        self.routes.iter().for_each(|(kind, path, _)| scope.expect_type(kind, *path));
         let subscription = Subscription::new(&self.name, query);
         let subscription = if self.is_only_new { subscription.only_new() } else { subscription };
-        let consumer = scope.subscribe(subscription).await?;
+        let consumer = scope.subscribe_as(subscription, purlin_events::OtherTypes::Keep).await?;
         let shared = Arc::new((self, scope.name().to_owned(), work.clone()));
         consumer.run(move |mut events| {
             events.retain(|event| !event.is_forgotten());
@@ -113,15 +115,9 @@ impl ProcessManager {
     }
 
     async fn deliver(&self, scope: &str, work: &Work, event: &Event) -> Result<(), HandlerError> {
-        let routes: Vec<_> = self.routes.iter().filter(|(kind, _)| *kind == event.kind()).collect();
-        if routes.is_empty() {
-            // Newer code has added the type, and one of its nodes will take the batch.
-            return Err(HandlerError::temporary(format!(
-                "this node has no route for {}",
-                event.kind()
-            )));
-        }
-        for (at, (_, route)) in routes.into_iter().enumerate() {
+        let routes: Vec<_> =
+            self.routes.iter().filter(|(kind, ..)| *kind == event.kind()).collect();
+        for (at, (.., route)) in routes.into_iter().enumerate() {
             // After a restore, a position can belong to another event.
             let id = purlin_core::Fnv1a::hash(event.id().as_bytes());
             let request = format!("event/{scope}/{}/{}/{id:x}/{at}", self.name, event.position());

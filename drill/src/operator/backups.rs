@@ -7,10 +7,10 @@ use tokio::time::sleep;
 
 use super::Done;
 use crate::{
-    checks,
+    checks::{self, Finding, Violation},
     clients::Load,
     drill::Drill,
-    record::Loss,
+    record::{Loss, Ticket},
     shop::{FOUNDERS, MACHINES, Release},
     site::{Change, FAR},
 };
@@ -57,8 +57,10 @@ impl Drill {
                 |node| Loss { node, period: unshared_since..self.now(), includes_disk: true };
             record.losses.extend(MACHINES.map(loss));
         }
-        let (name, line) = (self.shuffled(rng)[0], "restore DIR/shop.purlin");
-        if self.maybe_interrupted(name, line, rng).await || self.purlin(name, line).await.is_err() {
+        let (name, line) = (self.shuffled(rng)[0], "restore DIR/shop.purlin --skip groups");
+        self.maybe_interrupted(name, line, rng).await;
+        // The same command continues an interrupted restore. It refuses a cluster in which that has ended.
+        if self.purlin(name, line).await.is_err() {
             self.repeat(&format!("{line} --overwrite"), rng).await?;
         }
         if self.has_cells() {
@@ -71,8 +73,30 @@ impl Drill {
         self.members.borrow_mut().values_mut().for_each(|release| *release = None);
         self.disturb(&FOUNDERS, &Change::PowerOff).await?;
         self.found_cluster(self.release.get()).await?;
+        self.restore_tickets(since, rng).await?;
         self.place_tenant(rng).await?;
         self.load.set(Load::Full);
+        Ok(())
+    }
+
+    /// Restores the shop's own Raft group, which only the shop opens. The backup began at `since`.
+    async fn restore_tickets(&self, since: Duration, rng: &mut Rng) -> Done {
+        self.repeat("restore DIR/shop.purlin --only groups --overwrite", rng).await?;
+        let draw =
+            async || self.call::<u64>(FOUNDERS[0], "ticket", &()).await.map_err(|it| it.text);
+        let (next, record) = (self.until_ok("a ticket", draw).await?, self.record.borrow());
+        let saved = record.tickets.iter().rfind(|it| it.issued.end < since);
+        // The last period of `restored` is this restore's, and begins at `since`.
+        let is_kept =
+            |it: &&Ticket| !record.may_be_lost(&(it.issued.start..since - Duration::from_nanos(1)));
+        if let Some(Ticket { number, .. }) = saved.filter(is_kept).filter(|it| it.number >= next) {
+            let evidence =
+                format!("the ticket {next} follows a backup that has the ticket {number}");
+            self.report
+                .borrow_mut()
+                .findings
+                .push(Finding { violation: Violation::LostWrite, evidence });
+        }
         Ok(())
     }
 }

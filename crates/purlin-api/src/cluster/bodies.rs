@@ -312,8 +312,10 @@ pub struct AlarmReport {
     /// `one_way_partition`, `gray_failure`, `clock_offset`, `repeated_elections`, `growing_queue`,
     /// `metastable_overload`, `tokens`, `job_store`, `work_file`, `outbox`, `job_history`,
     /// `event_store`, `event_lag`, `dead_letters`, `damaged_rows`, `table_store`, `table_index`,
+    /// `table_outbox`,
     /// `pipeline_blocked`, `pipeline_halted`, `pipeline_silent`, `pipeline_hole`,
-    /// `pipeline_dead_letters`, `pipeline_unshared`, `chaos_experiment` or `other_history`.
+    /// `pipeline_dead_letters`, `pipeline_unshared`, `chaos_experiment`, `other_history` or
+    /// `restore_unfinished`.
     #[cfg_attr(feature = "openapi", schema(example = "no_majority"))]
     pub code: String,
     /// Whether the alarm is an error or a warning.

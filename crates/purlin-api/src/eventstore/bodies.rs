@@ -489,7 +489,7 @@ pub struct ParkedEvent {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct SubscriptionChange {
-    /// The number of dead letters that were replayed, discarded or parked. 1 for `seek` and `rebuild`.
+    /// The number of dead letters that were replayed, discarded or parked. 1 for the other actions.
     pub changed: u64,
 }
 

@@ -62,6 +62,9 @@ pub struct KindsReport {
 pub struct CronReport {
     /// The entries.
     pub cron: Vec<CronView>,
+    /// The entries whose last tick enqueued nothing, because it was a duplicate of the unique job `last_job`.
+    #[serde(default)]
+    pub duplicates: Vec<String>,
 }
 
 /// The result of an action on a cron entry.

@@ -22,7 +22,7 @@ pub struct StoreReport {
     pub name: String,
     /// `keys`, `tables` or `events`.
     pub kind: String,
-    /// `ready`, `unavailable` if a shard has no leader, `creating`, `resharding` or `removing`.
+    /// `ready`, `unavailable` if a shard has no leader, `creating`, `resharding`, `restoring` or `removing`.
     pub state: String,
     /// The number of replicas that each shard should have.
     pub replicas: u64,

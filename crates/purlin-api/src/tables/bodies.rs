@@ -1,9 +1,11 @@
 //! The JSON bodies of these endpoints.
 
+use std::collections::BTreeMap;
+
 pub use purlin_work_engine::Json as RawJson;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::objects;
+use crate::{eventstore::EventInput, objects};
 
 /// The tables of a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,7 +21,7 @@ pub struct TableList {
     pub unavailable: Vec<String>,
 }
 
-/// The key and indexes of a table. A field may be a path, such as `address.city`.
+/// The key, indexes and column types of a table. A field may be a path, such as `address.city`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -30,6 +32,9 @@ pub struct TableDefinition {
     /// The indexes.
     #[serde(default, deserialize_with = "objects::list")]
     pub indexes: Vec<IndexDefinition>,
+    /// The type of each listed field: `text`, `number` or `boolean`. `any` removes a declared type.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub types: BTreeMap<String, String>,
 }
 
 /// An index to create.
@@ -64,6 +69,9 @@ pub struct TableReport {
     pub revision: u64,
     /// The indexes.
     pub indexes: Vec<IndexReport>,
+    /// The declared type of each field that has one. A list of tables omits them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub types: BTreeMap<String, String>,
 }
 
 /// The state of an index.
@@ -193,6 +201,25 @@ pub struct TableTransaction {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "objects::optional")]
     pub fence: Option<TableFence>,
+    /// Jobs that are enqueued after the commit, each as the body of `POST /v1/jobs` for one job.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub enqueue: Vec<RawJson>,
+    /// Events that are stored after the commit.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "objects::list")]
+    pub append: Vec<TableAppend>,
+}
+
+/// The events that a transaction adds to one scope.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct TableAppend {
+    /// The name of the scope.
+    pub scope: String,
+    /// The events, at least one.
+    #[serde(deserialize_with = "objects::list")]
+    pub events: Vec<EventInput>,
 }
 
 /// An operation of a transaction. It has one of `put`, `delete` and `check`.
@@ -256,7 +283,7 @@ impl TableDefinition {
     /// Returns a definition with the fields of the key, and without indexes.
     #[must_use]
     pub fn new(key: &[&str]) -> Self {
-        Self { key: owned(key), indexes: Vec::new() }
+        Self { key: owned(key), ..Self::default() }
     }
 
     /// Adds an index.
@@ -285,14 +312,24 @@ impl RowCondition {
     }
 
     /// Parses a typed condition, such as `age>=18`. It ignores spaces around the field and the value.
+    ///
+    /// Returns `None` for the syntax of other languages, such as `==`, `=>`, `<>`, `~=` and `'text'`. A value
+    /// in double quotes may have any characters.
     #[must_use]
     pub fn parse(typed: &str) -> Option<Self> {
         let (field, is, text) = typed.char_indices().find_map(|(at, _)| {
             let (field, rest) = typed.split_at(at);
             Self::COMPARISONS.iter().find_map(|is| Some((field, *is, rest.strip_prefix(is)?)))
         })?;
-        let (field, text) = (field.trim().to_owned(), Some(text.trim().to_owned()));
-        (!field.is_empty()).then(|| Self { field, is: Some(is.into()), value: None, text })
+        let (field, text) = (field.trim(), text.trim());
+        let has_other_operator = field.ends_with(['~', '*', '!', '^'])
+            || text.starts_with(['=', '<', '>', '~']) && !text.starts_with("~/");
+        let has_single_quotes = text.strip_prefix('\'').is_some_and(|it| it.ends_with('\''));
+        if field.is_empty() || has_other_operator || has_single_quotes {
+            return None;
+        }
+        let (field, text) = (field.to_owned(), Some(text.to_owned()));
+        Some(Self { field, is: Some(is.into()), value: None, text })
     }
 }
 
@@ -300,13 +337,27 @@ impl TableTransaction {
     /// Returns a transaction without a fencing token.
     #[must_use]
     pub fn new(operations: impl IntoIterator<Item = RowOperation>) -> Self {
-        Self { operations: operations.into_iter().collect(), fence: None }
+        Self { operations: operations.into_iter().collect(), ..Self::default() }
     }
 
     /// Refuses the transaction if an earlier one had a greater token under `name`.
     #[must_use]
     pub fn fence(self, name: &str, token: u64) -> Self {
         Self { fence: Some(TableFence { name: name.into(), token }), ..self }
+    }
+
+    /// Adds a job, which is given as JSON text such as `{"kind":"mail"}`.
+    #[must_use]
+    pub fn enqueue(mut self, job: impl Into<RawJson>) -> Self {
+        self.enqueue.push(job.into());
+        self
+    }
+
+    /// Adds events for `scope`.
+    #[must_use]
+    pub fn append(mut self, scope: &str, events: impl IntoIterator<Item = EventInput>) -> Self {
+        self.append.push(TableAppend { scope: scope.into(), events: events.into_iter().collect() });
+        self
     }
 
     /// Returns the index of the operation that the `field` of a problem names, if it names one.

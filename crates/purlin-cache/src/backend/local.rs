@@ -35,8 +35,9 @@ impl Local {
         let (stored, result) = self.store.update(key.clone(), |existing| {
             self.state.apply_change(change, existing.filter(|entry| is_valid(entry, now)), now)
         })?;
-        if stored.is_some() {
+        if let Some(entry) = &stored {
             self.state.flights.mark_stale(key);
+            self.state.record_write(key, entry);
         }
         Ok((stored, result))
     }
@@ -57,6 +58,7 @@ impl Backend for Local {
 
     fn put(&self, key: Bytes, entry: Entry) -> Operation<'_, ()> {
         self.state.flights.mark_stale(&key);
+        self.state.record_write(&key, &entry);
         self.store.set(key, entry);
         done(Ok(()))
     }
@@ -71,9 +73,17 @@ impl Backend for Local {
 
     fn fill(&self, key: Bytes, entry: Entry, start: LoadStart) -> Operation<'_, ()> {
         if !start.stale.is_stale() {
-            self.store.fill(key, entry);
+            let version = entry.version;
+            // A concurrent write may have been stored and evicted since the check.
+            if self.store.fill(key.clone(), entry) && start.stale.is_stale() {
+                self.store.forget(&key, version);
+            }
         }
         done(Ok(()))
+    }
+
+    fn drop_removed(&self, key: Option<&Bytes>) {
+        self.state.drop_removed(&self.store, key);
     }
 
     fn check_open(&self) -> Result<(), CacheError> {

@@ -67,6 +67,7 @@ impl Backend for Near {
 
     fn put(&self, key: Bytes, entry: Entry) -> Operation<'_, ()> {
         self.state().flights.mark_stale(&key);
+        self.state().record_write(&key, &entry);
         let sent = self.invalidate_others(Some(&key), entry.version);
         done(sent.map(|()| self.local.store.set(key, entry)))
     }
@@ -85,16 +86,17 @@ impl Backend for Near {
         self.local.fill(key, entry, start)
     }
 
+    fn drop_removed(&self, key: Option<&Bytes>) {
+        self.local.drop_removed(key);
+    }
+
     fn configure(&self, config: &CacheConfig) {
         self.state().node.invalidator.register_lease(config.lease);
     }
 
     fn invalidate(&self, write: &Invalidation) {
         let (state, store) = (self.state(), &self.local.store);
-        write
-            .key
-            .as_ref()
-            .map_or_else(|| state.flights.mark_all_stale(), |key| state.flights.mark_stale(key));
+        state.mark_loads_stale(write.key.as_ref());
         // Remove the entry regardless of its version, because versions depend on clocks. A needless
         // removal costs one load, but a missed one serves stale data.
         match (&write.key, state.node.stamp()) {

@@ -14,6 +14,8 @@ use std::{
 };
 
 use bytes::Bytes;
+use parking_lot::{RwLock, RwLockReadGuard};
+use purlin_core::HlcTimestamp;
 use purlin_net::{CallOptions, ChannelId};
 
 use self::{copies::Copies, write::OnNewerVersion};
@@ -45,8 +47,8 @@ fn call_options(bytes: usize, within: Duration) -> CallOptions {
 
 pub(crate) struct Partitioned {
     state: CacheState,
-    /// The entries that this node owns or recently owned.
-    store: Store,
+    /// The entries that this node owns or recently owned. Locked exclusively only to resize it.
+    store: RwLock<Store>,
     /// Near copies of entries that other nodes own.
     copies: OnceLock<Copies>,
     /// Whether any node keeps near copies, so that writes must send invalidations.
@@ -55,8 +57,36 @@ pub(crate) struct Partitioned {
 
 impl Partitioned {
     pub(crate) fn new(state: CacheState) -> Self {
-        let store = state.new_store(state.config.read().bytes_max);
+        let store = RwLock::new(state.new_store(state.config.read().bytes_max));
         Self { state, store, copies: OnceLock::new(), is_copied: AtomicBool::new(false) }
+    }
+
+    fn store(&self) -> RwLockReadGuard<'_, Store> {
+        self.store.read_recursive()
+    }
+
+    /// Passes an entry from elsewhere to `store`, unless it was removed. In that case, returns the
+    /// version of the removal.
+    fn admit<R>(
+        &self,
+        key: &Bytes,
+        entry: Entry,
+        store: impl FnOnce(&Store, Bytes, Entry) -> R,
+    ) -> Result<R, HlcTimestamp> {
+        if let Some(removal) = self.state.removed_at(key, &entry) {
+            return Err(removal);
+        }
+        let stored = store(&self.store(), key.clone(), entry);
+        // A removal may have arrived since the check.
+        if self.state.node.removals.floors.read().has_any(&self.state.name, key) {
+            self.state.drop_removed(&self.store(), Some(key));
+        }
+        Ok(stored)
+    }
+
+    /// Stores `entry` unless it was removed or replaced. In that case, returns the later version.
+    fn merge(&self, key: &Bytes, entry: Entry) -> Result<(), HlcTimestamp> {
+        self.admit(key, entry, Store::merge)?
     }
 
     fn spec(&self) -> Spec {
@@ -80,11 +110,15 @@ impl Backend for Partitioned {
 
     fn stats(&self) -> CacheStats {
         let near_bytes = self.copies.get().map_or(0, Copies::bytes);
-        CacheStats { near_bytes, ..self.state.stats(self.store.len(), self.store.bytes()) }
+        let (entries, bytes) = {
+            let store = self.store();
+            (store.len(), store.bytes())
+        };
+        CacheStats { near_bytes, ..self.state.stats(entries, bytes) }
     }
 
     fn get_local(&self, key: &[u8]) -> Option<Arc<Entry>> {
-        self.store.get(key, self.state.node.now())
+        self.store().get(key, self.state.node.now())
     }
 
     fn get<'a>(&'a self, key: &'a [u8]) -> Operation<'a, Option<Arc<Entry>>> {
@@ -103,6 +137,10 @@ impl Backend for Partitioned {
         boxed(repolled(boxed(write)))
     }
 
+    fn put_as_of(&self, key: Bytes, entry: Entry) -> Operation<'_, ()> {
+        boxed(async move { self.write_to_owners(&key, entry, OnNewerVersion::Remove).await })
+    }
+
     fn change<'a>(&'a self, key: &'a Bytes, change: Change) -> Operation<'a, ChangeResult> {
         boxed(self.change_at_owner(key, change))
     }
@@ -112,7 +150,10 @@ impl Backend for Partitioned {
     }
 
     fn fill(&self, key: Bytes, entry: Entry, start: LoadStart) -> Operation<'_, ()> {
-        let condition = StoreCondition::IfStill { seen: start.seen, began: start.began };
+        if start.stale.is_stale() {
+            return done(Ok(()));
+        }
+        let condition = StoreCondition::IfStill { seen: start.seen, began: entry.version };
         boxed(async move {
             self.fill_owners(&key, &entry, condition).await;
             Ok(())
@@ -120,6 +161,10 @@ impl Backend for Partitioned {
     }
 
     fn configure(&self, config: &CacheConfig) {
+        if config.bytes_max != self.state.config.read().bytes_max {
+            let mut store = self.store.write();
+            *store = store.resized(config.bytes_max);
+        }
         if config.has_copies() {
             self.state.node.invalidator.register_lease(config.lease);
             self.is_copied.store(true, Ordering::Relaxed);
@@ -128,11 +173,11 @@ impl Backend for Partitioned {
     }
 
     fn invalidate(&self, write: &Invalidation) {
-        if let Some(copies) = self.copies.get() {
-            write
-                .key
-                .as_ref()
-                .map_or_else(|| copies.invalidate_all(), |key| copies.invalidate(key));
-        }
+        self.drop_copies(write.key.as_ref());
+    }
+
+    fn drop_removed(&self, key: Option<&Bytes>) {
+        self.state.drop_removed(&self.store(), key);
+        self.drop_copies(key);
     }
 }

@@ -11,14 +11,18 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use purlin_core::HlcTimestamp;
-use purlin_replica::{Cell, ReplicaSet, StateError, WriteError, follower::ChangedKey};
+use purlin_core::{HlcTimestamp, hlc::NodeTag};
+use purlin_replica::{
+    Cell, ReplicaSet, StateError, WriteError, cell::StampedValue, follower::ChangedKey,
+};
 use serde::{Deserialize, Serialize};
 
-use super::{Backend, CacheState, LoadStart, Operation, done};
+use super::{Backend, CacheState, LoadStart, Operation, Origin, done};
 use crate::{
     entry::{Change, ChangeResult, Content, Entry},
     error::CacheError,
+    node::Node,
+    removal::Removal,
     stats::{CacheStats, count},
     store::ENTRY_BYTES,
 };
@@ -26,12 +30,45 @@ use crate::{
 /// The maximum number of attempts for a conditional change that conflicts with other writes.
 const ATTEMPTS: usize = 32;
 
-/// The form in which an entry is stored in the replica set.
+/// The form in which an entry is stored in the replica set. If the value is older than its write to
+/// the set, as after a load, its version follows in 16 bytes. Earlier releases ignore those.
 #[derive(Serialize, Deserialize)]
 struct StoredEntry {
     /// Wall time in milliseconds, because every node reads it.
     stale_at: Option<u64>,
     held: Content,
+}
+
+/// A decoded write of a key's register.
+struct Decoded<'a> {
+    written: &'a StampedValue,
+    stored: StoredEntry,
+    version: HlcTimestamp,
+}
+
+impl<'a> Decoded<'a> {
+    /// Returns the write in `cell` with the latest version. Of concurrent writes, that need not be
+    /// the last one written.
+    fn latest(cell: &'a Cell) -> Option<Self> {
+        let decode = |written: &'a StampedValue| {
+            let (stored, rest) = postcard::take_from_bytes(&written.value).ok()?;
+            let version = rest.first_chunk().copied().map_or(written.at, HlcTimestamp::from_bytes);
+            Some(Self { written, stored, version })
+        };
+        cell.concurrent().filter_map(decode).max_by_key(|decoded| decoded.version)
+    }
+
+    /// Whether `node` has written this value after reading it from elsewhere.
+    fn is_loaded_by(&self, node: &Node) -> bool {
+        self.version != self.written.at && self.written.at.node() == NodeTag::of(node.me())
+    }
+}
+
+/// The version with which an entry is written to the set.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Version {
+    OfWrite,
+    OfEntry,
 }
 
 /// The ages and sizes of one cache's entries.
@@ -67,7 +104,7 @@ fn weight(key: &Bytes, value_bytes: usize) -> u64 {
 impl Index {
     /// Builds the index of the cache `name` from the entries already in the set.
     fn of(name: &str, set: &ReplicaSet) -> Self {
-        let index = Self { prefix: format!("{name}\0").into(), ages: Mutex::default() };
+        let index = Self { prefix: full_key(name, b""), ages: Mutex::default() };
         index.rebuild(set);
         index
     }
@@ -133,12 +170,17 @@ impl Backend for Replicated {
     }
 
     fn get_local(&self, key: &[u8]) -> Option<Arc<Entry>> {
-        self.read(key)
+        self.read(key, self.set.get(&self.index.full_key(key)).as_ref())
     }
 
     fn put(&self, key: Bytes, entry: Entry) -> Operation<'_, ()> {
         self.state.flights.mark_stale(&key);
-        done(self.put_in_set(&key, &entry, None))
+        self.state.record_write(&key, &entry);
+        done(self.put_in_set(&key, &entry, Version::OfWrite, None))
+    }
+
+    fn put_as_of(&self, key: Bytes, entry: Entry) -> Operation<'_, ()> {
+        done(self.put_in_set(&key, &entry, Version::OfEntry, None))
     }
 
     fn remove(&self, key: Bytes) -> Operation<'_, ()> {
@@ -154,16 +196,66 @@ impl Backend for Replicated {
     }
 
     fn fill(&self, key: Bytes, entry: Entry, start: LoadStart) -> Operation<'_, ()> {
-        if start.stale.is_stale() {
+        let (current, expected) = self.read_for_update(&key);
+        if start.stale.is_stale() || current.map(|entry| entry.version) != start.local {
             return done(Ok(()));
         }
-        done(self.put_in_set(&key, &entry, Some(start.local)))
+        done(self.put_in_set(&key, &entry, Version::OfEntry, Some(expected)))
     }
 }
 
-/// Returns the name of the cache that a key of the set belongs to.
+fn full_key(cache: &str, key: &[u8]) -> Bytes {
+    [cache.as_bytes(), b"\0", key].concat().into()
+}
+
+/// Deletes the entries that `removal` covers from the set.
+pub(crate) fn drop_removed(node: &Node, removal: &Removal, origin: Origin) {
+    let Some(set) = node.services().map(|services| &services.replica) else { return };
+    let check = |full: Bytes, cell: Cell| {
+        // This node loaded the value before it had the removal. The versions may not show that,
+        // because the remover's clock may be behind.
+        let is_in_doubt = |it: &Decoded<'_>| origin == Origin::OtherNode && it.is_loaded_by(node);
+        drop_entry_if(node, &removal.cache, full, &cell, is_in_doubt);
+    };
+    let full = full_key(&removal.cache, removal.key.as_deref().unwrap_or_default());
+    if removal.key.is_none() {
+        set.entries(&full).for_each(|(full, cell)| check(full, cell));
+    } else if let Some(cell) = set.get(&full) {
+        check(full, cell);
+    }
+}
+
+/// Deletes the entry of `cache` under `full`, which has changed in `set`, if it is below its floor.
+pub(crate) fn drop_if_removed(node: &Node, set: &ReplicaSet, cache: &str, full: &Bytes) {
+    if node.removals.floors.read().has_any(cache, &full[cache.len() + 1..])
+        && let Some(cell) = set.get(full)
+    {
+        drop_entry_if(node, cache, full.clone(), &cell, |_| false);
+    }
+}
+
+/// Deletes `cell` if its entry is below its floor, or if `is_in_doubt` holds for it.
+fn drop_entry_if(
+    node: &Node,
+    cache: &str,
+    full: Bytes,
+    cell: &Cell,
+    is_in_doubt: impl Fn(&Decoded<'_>) -> bool,
+) {
+    let (Some(services), Some(last)) = (node.services(), cell.register()) else { return };
+    let Some(entry) = Decoded::latest(cell) else { return };
+    let key = &full[cache.len() + 1..];
+    let is_removed = node.removals.floors.read().removed_at(cache, key, entry.version).is_some();
+    if is_removed || is_in_doubt(&entry) {
+        // This fails if the key has changed again, and that change is checked in turn.
+        drop(services.replica.remove_if(full, last.at));
+    }
+}
+
+/// Returns the name of the cache that a key of the set belongs to, if it is the key of an entry.
 pub(crate) fn cache_name(full_key: &[u8]) -> Option<&str> {
-    std::str::from_utf8(&full_key[..full_key.iter().position(|&byte| byte == 0)?]).ok()
+    let name = &full_key[..full_key.iter().position(|&byte| byte == 0)?];
+    std::str::from_utf8(name).ok().filter(|name| !name.is_empty())
 }
 
 impl Replicated {
@@ -188,26 +280,36 @@ impl Replicated {
         self.index.rebuild(&self.set);
     }
 
-    /// Reads the entry under `key`. Its version is that of the set's register.
-    fn read(&self, key: &[u8]) -> Option<Arc<Entry>> {
+    /// Decodes `cell`, the contents of `key`, unless it was removed.
+    fn read(&self, key: &[u8], cell: Option<&Cell>) -> Option<Arc<Entry>> {
         let (now, wall) = (self.state.node.now(), self.state.node.clock.wall());
-        let cell = self.set.get(&self.index.full_key(key))?;
-        let written = cell.register()?;
-        let Ok(stored) = postcard::from_bytes::<StoredEntry>(&written.value) else {
+        let Some(Decoded { written, stored, version }) = Decoded::latest(cell?) else {
             count(&self.state.counts.undecodable);
             return None;
         };
         let left = |at: u64| Duration::from_millis(at.saturating_sub(wall.as_millis()));
-        Some(Arc::new(Entry {
-            version: written.at,
+        let entry = Entry {
+            version,
             held: stored.held,
             known_at: now,
             stale_at: stored.stale_at.map(|at| now + left(at)),
             ends_at: written.expires.map(|at| now + left(at.as_millis())),
-        }))
+        };
+        self.state.removed_at(key, &entry).is_none().then(|| Arc::new(entry))
     }
 
-    fn encode(&self, entry: &Entry) -> Result<(Bytes, Option<Duration>), CacheError> {
+    /// Returns the entry under `key`, and the register's version for a conditional write.
+    fn read_for_update(&self, key: &[u8]) -> (Option<Arc<Entry>>, Option<HlcTimestamp>) {
+        let cell = self.set.get(&self.index.full_key(key));
+        let written = cell.as_ref().and_then(Cell::register).map(|written| written.at);
+        (self.read(key, cell.as_ref()), written)
+    }
+
+    fn encode(
+        &self,
+        entry: &Entry,
+        version: Version,
+    ) -> Result<(Bytes, Option<Duration>), CacheError> {
         let (now, wall) = (self.state.node.now(), self.state.node.clock.wall());
         let wall_at = |left: Duration| {
             let ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
@@ -217,8 +319,11 @@ impl Replicated {
             stale_at: entry.stale_at.map(|at| wall_at(at.saturating_since(now))),
             held: entry.held.clone(),
         };
-        let bytes = postcard::to_allocvec(&stored)
+        let mut bytes = postcard::to_allocvec(&stored)
             .map_err(|error| CacheError::Encode(error.to_string()))?;
+        if version == Version::OfEntry {
+            bytes.extend(entry.version.to_bytes());
+        }
         Ok((bytes.into(), entry.ends_at.map(|at| at.saturating_since(now))))
     }
 
@@ -228,10 +333,11 @@ impl Replicated {
         &self,
         key: &[u8],
         entry: &Entry,
+        version: Version,
         expected: Option<Option<HlcTimestamp>>,
     ) -> Result<(), CacheError> {
         let full = self.index.full_key(key);
-        let (value, ttl) = self.encode(entry)?;
+        let (value, ttl) = self.encode(entry, version)?;
         self.evict_for(weight(&full, value.len()));
         match expected {
             None => self.set.put(full.clone(), value, ttl)?,
@@ -256,11 +362,13 @@ impl Replicated {
         }
     }
 
-    fn remove_key(&self, key: &[u8]) -> Result<(), CacheError> {
+    fn remove_key(&self, key: &Bytes) -> Result<(), CacheError> {
         self.state.flights.mark_stale(key);
         let full = self.index.full_key(key);
         self.set.remove(full.clone())?;
         self.index.refresh(&full, &self.set);
+        // The set removes only the values that this node has received.
+        self.state.record_removal(Some(key), self.state.node.stamp()?);
         Ok(())
     }
 
@@ -273,26 +381,31 @@ impl Replicated {
         Ok(())
     }
 
-    fn apply(&self, key: &[u8], change: &Change) -> Result<ChangeResult, CacheError> {
+    fn apply(&self, key: &Bytes, change: &Change) -> Result<ChangeResult, CacheError> {
         self.state.flights.mark_stale(key);
         let mut last = None;
         for _ in 0..ATTEMPTS {
-            let existing = self.read(key);
-            let version = self.state.node.stamp()?;
-            let (next, result) = change.decide(existing.as_deref(), version, self.state.node.now());
+            let (existing, expected) = self.read_for_update(key);
+            let now = self.state.node.now();
+            let (next, result) = self.state.apply_change(change, existing.as_deref(), now).1?;
             let Some(entry) = next else { return Ok(result) };
             if entry.held == Content::Removed {
                 self.remove_key(key)?;
                 return Ok(result);
             }
-            match self.put_in_set(key, &entry, Some(existing.map(|entry| entry.version))) {
+            let is_touch = matches!(change, Change::Touch { .. });
+            let version = if is_touch { Version::OfEntry } else { Version::OfWrite };
+            match self.put_in_set(key, &entry, version, Some(expected)) {
                 Err(CacheError::State(StateError::Write(
                     error @ WriteError::Overwritten { .. },
                 ))) => {
                     last = Some(error);
                 }
                 Err(error) => return Err(error),
-                Ok(()) => return Ok(result),
+                Ok(()) => {
+                    self.state.record_write(key, &entry);
+                    return Ok(result);
+                }
             }
         }
         let error = last.expect("at least one attempt was overwritten");

@@ -28,8 +28,8 @@ where
 impl RawCache {
     /// Returns the value under `key`. On a miss, calls `load` and caches its result.
     ///
-    /// Each node runs at most one load per key at a time, in a separate task. Concurrent callers
-    /// wait for it and get the same result, including an error or a panic. A value past its TTL but
+    /// The load runs in a separate task. Concurrent callers on this node wait for it and get the same
+    /// result, including an error or a panic, unless the key has changed. A value past its TTL but
     /// within [`crate::CacheConfig::stale_for`] is returned immediately and reloaded in the
     /// background.
     ///
@@ -56,14 +56,16 @@ impl RawCache {
         Fut: Future<Output = Result<Option<Bytes>, E>> + Send + 'static,
         E: Into<Box<dyn Error + Send + Sync>> + Send + 'static,
     {
-        self.decoded_or_loaded(Self::key(key.as_ref())?, Some, load).await
+        self.decoded_or_loaded(Self::key(key.as_ref())?, Some, Ok, load).await
     }
 
-    /// Implements [`RawCache::get_or_load`]. A value that `decode` rejects is removed and reloaded.
+    /// Implements [`RawCache::get_or_load`]. A cached value that `decode` rejects is removed and
+    /// reloaded. `decode_loaded` decodes the result of a load.
     pub(super) async fn decoded_or_loaded<V, F, Fut, E>(
         &self,
         key: Bytes,
         decode: impl Fn(Bytes) -> Option<V>,
+        decode_loaded: fn(Bytes) -> Result<V, CacheError>,
         load: F,
     ) -> Result<Option<V>, LoadError>
     where
@@ -105,13 +107,13 @@ impl RawCache {
         if !handle.is_first {
             count(&counts.loads_shared);
         }
-        Ok(handle.wait().await?.and_then(decode))
+        Ok(handle.wait().await?.map(decode_loaded).transpose()?)
     }
 
     /// Joins the running load of `key`, or starts `load`.
     fn start_load(&self, key: &Bytes, seen: Option<&Entry>, load: Load) -> LoadHandle {
         let seen = seen.map(|entry| entry.version);
-        self.state().flights.join(key, |stale| {
+        self.state().flights.join_after(key, seen, |stale| {
             let (cache, key) = (self.clone(), key.clone());
             // Capture these before the loader starts, so that any later change wins over its
             // result.
@@ -132,15 +134,13 @@ impl RawCache {
                     (None, Some(absent_for)) => (Content::Absent, Ttl::For(absent_for)),
                     (None, None) => return Ok(None),
                 };
-                let (Ok(began), Ok(version)) = (began, state.node.stamp()) else {
-                    return Ok(found);
-                };
+                // The value may be as old as the start of the load, so that is its version.
+                let Ok(version) = began else { return Ok(found) };
                 let entry = Entry {
                     known_at,
                     ..Entry::new(version, held, state.node.now(), cache.lifetime(ttl))
                 };
-                let start =
-                    LoadStart { seen, local: local.map(|entry| entry.version), began, stale };
+                let start = LoadStart { seen, local: local.map(|entry| entry.version), stale };
                 if let Err(error) = cache.backend.fill(key, entry, start).await {
                     tracing::debug!(%error, cache = %state.name, "loaded value was not cached");
                 }

@@ -5,7 +5,7 @@ use std::{error::Error, fmt, marker::PhantomData, time::Duration};
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{RawCache, Ttl};
+use super::{RawCache, Ttl, json::loses_field};
 use crate::{
     error::{CacheError, LoadError},
     stats::{CacheStats, count},
@@ -17,8 +17,8 @@ use crate::{
 /// after this node restarts. The entries of a partitioned or replicated cache survive on the other
 /// nodes.
 ///
-/// Keys are text or bytes. A value that cannot be decoded as `V` is reported as missing, so two
-/// releases can use different types. Use [`RawCache`] to encode values yourself.
+/// Keys are text or bytes. A value that cannot be decoded as `V`, or has a field that `V` lacks, is
+/// reported as missing. So two releases can use different types. Use [`RawCache`] to encode values yourself.
 ///
 /// # Cancel safety
 /// A read is safe to cancel. If the future of a write is dropped, its outcome is unknown.
@@ -52,17 +52,23 @@ impl<V: Serialize + DeserializeOwned> Cache<V> {
         self.raw.stats()
     }
 
-    fn encode(value: &V) -> Result<Bytes, CacheError> {
+    pub(crate) fn encode(value: &V) -> Result<Bytes, CacheError> {
         let json = serde_json::to_vec(value);
         json.map(Bytes::from).map_err(|error| CacheError::Encode(error.to_string()))
     }
 
     fn decode(&self, json: Option<Bytes>) -> Option<V> {
-        let value = serde_json::from_slice(&json?);
-        if value.is_err() {
+        let json = json?;
+        let value = serde_json::from_slice(&json).ok().filter(|value| !loses_field(&json, value));
+        if value.is_none() {
             count(&self.raw.state().counts.undecodable);
         }
-        value.ok()
+        value
+    }
+
+    fn decode_loaded(json: Bytes) -> Result<V, CacheError> {
+        serde_json::from_slice(&json)
+            .map_err(|error| CacheError::Encode(format!("its JSON cannot be read back: {error}")))
     }
 
     /// Returns the value under `key`, or `None` if it is absent, expired or not a valid `V`.
@@ -182,13 +188,14 @@ impl<V: Serialize + DeserializeOwned> Cache<V> {
     /// As [`Cache::put`].
     ///
     /// # Guarantees
-    /// In a replicated or partitioned cache, a load in progress or a healed partition can restore the
-    /// value. Set a TTL.
+    /// No earlier value returns: not through a load in progress, an eviction, a new member or a
+    /// heal. See [`RawCache::remove`].
     pub async fn remove(&self, key: impl AsRef<[u8]>) -> Result<(), CacheError> {
         self.raw.remove(key).await
     }
 
-    /// Removes all entries on all reachable nodes. A local cache is cleared on this node only.
+    /// Removes all entries, with the guarantees of [`Cache::remove`]. A local cache is cleared on
+    /// this node only.
     ///
     /// # Errors
     /// [`CacheError::Unknown`] if a reachable node did not confirm.
@@ -199,13 +206,13 @@ impl<V: Serialize + DeserializeOwned> Cache<V> {
     /// Returns the value under `key`. On a miss, calls `load` and caches its result. `load` returns
     /// `None` if the value does not exist.
     ///
-    /// Each node runs at most one load per key at a time. Concurrent callers share its result. An
+    /// Concurrent callers on one node share one load, unless the key has changed since it began. An
     /// expired value within [`stale_for`](crate::CacheConfig::stale_for) is returned at once, and
     /// reloaded in the background.
     ///
     /// # Errors
-    /// [`LoadError`] if `load` fails, panics, times out or returns a value that is too large. An
-    /// unreachable cache is not an error: the value is loaded.
+    /// [`LoadError`] if `load` fails, panics, times out or returns a value that is too large or that
+    /// JSON cannot hold, such as NaN. An unreachable cache is not an error: the value is loaded.
     ///
     /// # Guarantees
     /// A loaded value never overwrites a write or removal made during the load.
@@ -230,7 +237,7 @@ impl<V: Serialize + DeserializeOwned> Cache<V> {
             Ok::<_, Box<dyn Error + Send + Sync>>(json)
         };
         let decode = |json| self.decode(Some(json));
-        self.raw.decoded_or_loaded(RawCache::key(key)?, decode, encoded).await
+        self.raw.decoded_or_loaded(RawCache::key(key)?, decode, Self::decode_loaded, encoded).await
     }
 }
 

@@ -1,7 +1,6 @@
 //! Caches of real nodes in one process: TLS over loopback, drains, kills and partitions.
 
 use std::{
-    net::SocketAddr,
     num::NonZeroUsize,
     sync::{
         Arc,
@@ -15,80 +14,13 @@ use futures_util::{StreamExt as _, future::join_all};
 use purlin_cache::{
     Cache, CacheConfig, CacheError, CacheEvent, Caches, LoadError, RawCache, cache::Ttl,
 };
-use purlin_cluster::{Cluster, Phase, State};
+use purlin_cluster::{Phase, State};
 use purlin_core::{Hlc, Incarnation, NodeId, NodeName, Outcome, Rng, SystemClock};
-use purlin_fixtures::{TIMEOUT, TestMember, until};
-use purlin_net::{FaultRule, Transport};
-use purlin_replica::{ReplicaConfig, ReplicaSet, replica};
+use purlin_fixtures::{TIMEOUT, until};
+use purlin_net::FaultRule;
 use tokio::{sync::Notify, time::Instant};
 
-struct Node {
-    transport: Transport,
-    cluster: Cluster,
-    caches: Caches,
-}
-
-impl Node {
-    async fn start(text: &str, incarnation: u64, seeds: &[SocketAddr]) -> Self {
-        let TestMember { transport, cluster, rpc, hlc, clock, .. } =
-            TestMember::start(text, incarnation, seeds).await;
-        let config = ReplicaConfig::new(replica::CACHES, "caches");
-        let state =
-            ReplicaSet::start(config, &transport, Arc::clone(&hlc), Rng::from_os()).unwrap();
-        let caches =
-            Caches::start(cluster.clone(), rpc, state, hlc, clock, Rng::from_os()).unwrap();
-        Self { transport, cluster, caches }
-    }
-
-    fn name(&self) -> NodeName {
-        self.transport.node().name.clone()
-    }
-
-    fn open(&self, config: &CacheConfig) -> RawCache {
-        self.caches.open_raw("cart", config.clone()).unwrap()
-    }
-
-    /// Simulates a crash: the node stops without leaving, and its address refuses connections.
-    async fn kill(self) {
-        self.cluster.stop().await;
-        self.transport.close();
-    }
-}
-
-async fn cluster_of(count: usize) -> Vec<Node> {
-    let mut nodes = vec![Node::start("n1", 1, &[]).await];
-    let seed = nodes[0].transport.local_addr();
-    for n in 2..=count {
-        nodes.push(Node::start(&format!("n{n}"), 1, &[seed]).await);
-    }
-    until_connected(&nodes).await;
-    nodes
-}
-
-async fn until_connected(nodes: &[Node]) {
-    for node in nodes {
-        node.cluster.wait_for_members(nodes.len(), TIMEOUT).await.unwrap();
-        let left = || node.cluster.view().alive().count();
-        until("only the expected members are alive", || left() == nodes.len()).await;
-        until("the caches use all members", || node.caches.hosts().len() == nodes.len()).await;
-    }
-    // Connect one node at a time, because if both ends dial at once, one connection is dropped.
-    for node in nodes {
-        let connect = async {
-            while node.caches.stats_everywhere(TIMEOUT).await.iter().any(|(_, end)| end.is_err()) {}
-        };
-        tokio::time::timeout(TIMEOUT, connect).await.expect("all members respond");
-    }
-}
-
-fn key(n: usize) -> String {
-    format!("user:{n}")
-}
-
-/// A partitioned configuration with a timeout long enough for a busy machine.
-fn with_long_timeout() -> CacheConfig {
-    CacheConfig { within: TIMEOUT, ..CacheConfig::partitioned() }
-}
+use crate::fixture::{Node, cluster_of, key, until_connected, with_long_timeout};
 
 fn copies(n: usize) -> NonZeroUsize {
     NonZeroUsize::new(n).unwrap()

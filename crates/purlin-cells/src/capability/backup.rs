@@ -1,32 +1,47 @@
-//! A cell's part of a backup: its exports, the tenants homed in it, the global keys and the exported
-//! CRDTs. A page is the id of the federation and a [`Piece`], in CBOR: format 1.
+//! A cell's part of a backup: its exports, its copies of tenants, the global keys and the `cells/` CRDTs. A page
+//! is the id of the federation and a [`Piece`], in CBOR: format 1.
 //!
 //! Other cells have later copies of most of this. So a restore into the same federation brings back only the
-//! exports, and tenants that no longer exist. A global key marks such a tenant until its last page, so that a
-//! repeated restore completes it.
+//! exports, tenants that no longer exist, and the CRDTs that the cell does not receive.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    time::Duration,
-};
+mod export;
+mod tenant;
+mod values;
+
+use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use minicbor::{Decode, Encode, bytes::ByteVec};
 use parking_lot::Mutex;
-use purlin_host::{BackupError, BackupPart, BoxFuture, BoxStream, Host, Page};
-use purlin_replica::ExportedEntry;
+use purlin_host::{
+    BackupError, BackupPart, BoxFuture, Host, Page, Pages,
+    contents::{Contents, Edit},
+    cut::Source,
+    restoring,
+};
+use purlin_replica::replica::bridge;
 
+use self::{
+    export::Exporter,
+    tenant::{Age, End, Plan},
+};
 use crate::{
-    CellError, Cells, Export, Store,
-    state::{
-        directory::{Assignment, Phase},
-        keys::{Cursor, PAGE_BYTES, Read, Record},
-    },
-    wire::{self, Inventory, Place, Request},
+    CellError, Cells, Direction, Export, Store,
+    export::Kind,
+    gateway::restores::KNOWN_WITHIN,
+    state::{directory::Closed, keys::Record},
+    wire::{self, Inventory, Request},
 };
 
+const PREFIX: &str = "cells/";
+/// The parts other than tenants, whose names cannot begin with `_`.
+const EXPORTS: &str = "cells/_exports";
+pub(crate) const GLOBAL: &str = "cells/_global";
+pub(super) const CRDTS: &str = "cells/_crdts";
 const FORMAT: u32 = 1;
 const WITHIN: Duration = Duration::from_secs(15);
+/// Follows the name of the cell in its claim of the global keys, until it has written the last one.
+const UNFINISHED: &str = " unfinished";
 const WRITES_AT_ONCE: usize = 64;
 
 #[derive(Debug, Encode, Decode)]
@@ -34,126 +49,219 @@ enum Piece {
     #[n(0)]
     Export(#[n(0)] Export),
     /// A tenant and its standbys. Its keys follow. The flag says that a piece without records ends them;
-    /// release 0.1.2 has neither.
+    /// release 0.1.2 has neither. Only a backup with a cut has the age.
     #[n(1)]
-    Tenant(#[n(0)] String, #[n(1)] Vec<String>, #[n(2)] Option<bool>),
-    /// Changes of a tenant, or of the global keys. Together they are the state at one moment.
+    Tenant(#[n(0)] String, #[n(1)] Vec<String>, #[n(2)] Option<bool>, #[n(3)] Option<Age>),
+    /// Changes of a tenant, or of the global keys. Together they are the state at one moment. The flag says
+    /// whether these are the last global keys; release 0.1.2 lacks it.
     #[n(2)]
-    Keys(#[n(0)] Option<String>, #[n(1)] Vec<Record>),
-    /// Each is an `ExportedEntry` in postcard.
+    Keys(#[n(0)] Option<String>, #[n(1)] Vec<Record>, #[n(2)] Option<bool>),
+    /// The CRDTs in a backup of release 0.1.2. Each is an `ExportedEntry` in postcard.
     #[n(3)]
-    Crdts(#[n(0)] Vec<ByteVec>),
+    Values(#[n(0)] Vec<ByteVec>),
+    /// CRDTs, as a page of [`bridge::save`].
+    #[n(4)]
+    Crdts(#[n(0)] ByteVec),
 }
 
 #[derive(Debug)]
 pub(super) struct Part {
     cells: Cells,
-    /// Whether the keys of each tenant are restored.
-    restoring: Mutex<BTreeMap<String, bool>>,
+    restoring: Mutex<BTreeMap<String, Plan>>,
+    /// When the restore began for which [`Part::close_federation`] has run.
+    closed_for: Mutex<Option<u64>>,
 }
 
-/// What remains to be exported.
-enum Todo {
-    Inventory,
-    Piece(Piece),
-    Keys(Option<String>, Cursor),
+pub(crate) fn part_of(tenant: &str) -> String {
+    format!("{PREFIX}{tenant}")
+}
+
+fn decode(page: &Page) -> Option<(u64, Piece)> {
+    wire::decode(&page.bytes).ok().filter(|_| page.version == FORMAT)
+}
+
+/// See [`ReadPage`](purlin_host::contents::ReadPage).
+pub fn read_page(page: Page, edit: &Edit, contents: &mut Contents) -> Result<Option<Page>, Page> {
+    let Some((_, piece)) = decode(&page) else { return Err(page) };
+    let part = match &piece {
+        Piece::Export(_) => EXPORTS.to_owned(),
+        Piece::Tenant(tenant, ..) | Piece::Keys(Some(tenant), ..) => part_of(tenant),
+        Piece::Keys(None, ..) => GLOBAL.to_owned(),
+        Piece::Values(_) | Piece::Crdts(_) => CRDTS.to_owned(),
+    };
+    let Some(tally) = edit.target(&part).map(|part| contents.of(&part)) else { return Ok(None) };
+    match piece {
+        Piece::Tenant(.., Some(Age { is_home: false, .. })) => tally.count("standby tenant", 1),
+        Piece::Tenant(..) => tally.count("tenant", 1),
+        Piece::Keys(tenant, records, _) => {
+            for Record { key, value, .. } in records.into_iter().filter(|it| it.value.is_some()) {
+                tally.count(if tenant.is_some() { "tenant key" } else { "global key" }, 1);
+                tally.list((key, value), true);
+            }
+        }
+        Piece::Export(_) | Piece::Values(_) | Piece::Crdts(_) => {}
+    }
+    Ok(Some(page))
 }
 
 impl Part {
     pub(super) fn new(cells: &Cells) -> Self {
-        Self { cells: cells.within(WITHIN), restoring: Mutex::default() }
+        Self {
+            cells: cells.within(WITHIN),
+            restoring: Mutex::default(),
+            closed_for: Mutex::default(),
+        }
     }
 
-    async fn next(
+    /// A command of release 0.1.2 records no `restore`.
+    async fn restore_piece(
         &self,
-        todo: &mut VecDeque<Todo>,
-        federation: &mut u64,
-    ) -> Result<Option<Piece>, CellError> {
-        loop {
-            match todo.pop_front() {
-                None => return Ok(None),
-                Some(Todo::Piece(piece)) => return Ok(Some(piece)),
-                Some(Todo::Inventory) => *federation = self.plan(todo).await?,
-                Some(Todo::Keys(tenant, cursor)) => {
-                    let place = tenant.clone().map_or(Place::AnyVoter, Place::Copy);
-                    let batch = Store::new(&self.cells, place).read(Read::Changes(cursor)).await?;
-                    if batch.after != cursor.position {
-                        return Err(CellError::unavailable(
-                            "too many keys were deleted during the backup",
-                        ));
-                    } else if !batch.is_last {
-                        todo.push_front(Todo::Keys(tenant.clone(), batch.next));
-                    }
-                    if !batch.records.is_empty() {
-                        return Ok(Some(Piece::Keys(tenant, batch.records)));
-                    }
-                }
-            }
-        }
-    }
-
-    async fn plan(&self, todo: &mut VecDeque<Todo>) -> Result<u64, CellError> {
-        let Inventory { federation, exports, tenants } =
-            self.cells.request(Request::Inventory).await?;
-        let declared = exports.into_iter().filter(|export| *export != Export::tenants());
-        todo.extend(declared.map(|export| Todo::Piece(Piece::Export(export))));
-        for (tenant, standbys) in tenants {
-            todo.push_back(Todo::Piece(Piece::Tenant(tenant.clone(), standbys, Some(true))));
-            todo.push_back(Todo::Keys(Some(tenant.clone()), Cursor::default()));
-            todo.push_back(Todo::Piece(Piece::Keys(Some(tenant), Vec::new())));
-        }
-        todo.extend((federation != 0).then_some(Todo::Keys(None, Cursor::default())));
-        let mut bytes = PAGE_BYTES;
-        for entry in self.cells.crdt()?.export() {
-            let entry = postcard::to_stdvec(&entry).map_err(CellError::unavailable)?;
-            if bytes >= PAGE_BYTES {
-                bytes = 0;
-                todo.push_back(Todo::Piece(Piece::Crdts(Vec::new())));
-            }
-            bytes += entry.len();
-            if let Some(Todo::Piece(Piece::Crdts(entries))) = todo.back_mut() {
-                entries.push(entry.into());
-            }
-        }
-        Ok(federation)
-    }
-
-    async fn restore_piece(&self, federation: u64, piece: Piece) -> Result<(), CellError> {
+        federation: u64,
+        piece: Piece,
+        restore: Option<&restoring::Record>,
+    ) -> Result<(), CellError> {
+        Box::pin(self.close_federation(federation, restore)).await?;
         match piece {
             Piece::Export(export) => self.cells.export(export).await,
-            Piece::Tenant(tenant, standbys, has_end) => {
-                let is_restored =
-                    self.begin_tenant(federation, &tenant, standbys, has_end.is_some()).await?;
-                self.restoring.lock().insert(tenant, is_restored);
+            Piece::Tenant(tenant, standbys, has_end, age) => {
+                let end = if has_end.is_some() {
+                    End::Page
+                } else {
+                    End::Restore(restore.map(|it| it.began_at))
+                };
+                let plan =
+                    Box::pin(self.begin_tenant(federation, &tenant, standbys, (end, age), restore))
+                        .await?;
+                self.restoring.lock().insert(tenant, plan);
                 Ok(())
             }
-            Piece::Keys(Some(tenant), records) => {
-                let is_restored = self.restoring.lock().get(&tenant).copied();
-                match is_restored {
+            Piece::Keys(Some(tenant), records, _) => {
+                let plan = self.restoring.lock().get(&tenant).cloned();
+                match plan {
                     None => Err(CellError::unavailable(format!(
                         "this node has restarted during the restore of the tenant {tenant}"
                     ))),
-                    Some(false) => Ok(()),
-                    Some(true) if records.is_empty() => {
-                        self.cells.global().delete(&unfinished_key(&tenant), None).await.map(drop)
+                    Some(Plan::Skip) => Ok(()),
+                    Some(plan) if records.is_empty() => {
+                        Box::pin(self.end_tenant(&tenant, plan)).await
                     }
-                    Some(true) => write_all(self.cells.tenant(&tenant), records).await,
+                    Some(_) => write_all(self.cells.tenant(&tenant), records, true).await,
                 }
             }
-            Piece::Keys(None, records) if self.claims(federation).await? => {
-                write_all(self.cells.global(), records).await
+            Piece::Keys(None, records, is_last) if self.is_new(federation).await? => {
+                Box::pin(self.restore_global(federation, records, is_last, restore)).await
             }
-            Piece::Crdts(entries) if self.claims(federation).await? => {
-                let set = self.cells.crdt()?;
-                for entry in entries {
-                    let entry: ExportedEntry = postcard::from_bytes(&entry)
-                        .map_err(|it| CellError::Invalid(it.to_string()))?;
-                    set.import(&entry).map_err(CellError::unavailable)?;
-                }
-                set.persisted().await.map_err(CellError::unavailable)
+            Piece::Crdts(page) => Box::pin(self.restore_crdts(federation, &page)).await,
+            Piece::Values(entries) if self.is_new(federation).await? => {
+                let entries =
+                    entries.iter().map(|it| postcard::from_bytes(it)).collect::<Result<_, _>>();
+                let entries = entries.map_err(|it| CellError::Invalid(it.to_string()))?;
+                Box::pin(self.restore_values(federation, entries, restore)).await
             }
-            Piece::Keys(None, _) | Piece::Crdts(_) => Ok(()),
+            Piece::Keys(None, ..) | Piece::Values(_) => Ok(()),
         }
+    }
+
+    /// In the same federation, the other cells have later values of the CRDTs that this cell receives.
+    async fn restore_crdts(&self, federation: u64, page: &[u8]) -> Result<(), CellError> {
+        let exports = match self.is_new(federation).await? {
+            true => Vec::new(),
+            false => self.cells.request::<Inventory>(Request::Inventory).await?.exports,
+        };
+        let received =
+            exports.iter().filter(|it| it.kind == Kind::Crdt && it.direction != Direction::Send);
+        let (set, received) = (self.cells.crdt()?, Vec::from_iter(received.map(|it| &*it.pattern)));
+        bridge::join_saved(set, page, &received).map_err(CellError::unavailable)?;
+        set.persisted().await.map_err(CellError::unavailable)
+    }
+
+    /// Only the first cell restores the global keys, so that they are those of one moment.
+    async fn restore_global(
+        &self,
+        federation: u64,
+        records: Vec<Record>,
+        is_last: Option<bool>,
+        restore: Option<&restoring::Record>,
+    ) -> Result<(), CellError> {
+        let (global, key) = (self.cells.global(), claim_key(federation, "/keys"));
+        let me = self.cells.name().unwrap_or_default();
+        let claim = format!("{me}{}", if is_last.is_some() { UNFINISHED } else { "" });
+        let holder = match global.put_if(&key, claim, 0).await {
+            Err(CellError::Conflict(_)) => global.get(&key).await?.map(|it| it.value),
+            written => written.map(|_| None)?,
+        };
+        if let Some(other) = holder.filter(|it| !self.is_own(it)) {
+            return String::from_utf8_lossy(&other).strip_suffix(UNFINISHED).map_or(Ok(()), |cell| {
+                Err(CellError::Invalid(format!(
+                    "the cell {cell} has not finished restoring the global keys: finish that restore first; if it was \
+                     abandoned or {cell} is lost, run `purlin cells delete --global {key}`"
+                )))
+            });
+        }
+        if self.close(GLOBAL, restore).await? {
+            tokio::time::sleep(KNOWN_WITHIN).await;
+        }
+        let replaces = restore.is_none_or(|it| it.merged.iter().any(|it| it == "cells"));
+        write_all(self.cells.global(), records, replaces).await?;
+        if is_last == Some(true) {
+            global.put(&key, me).await?;
+        }
+        Ok(())
+    }
+
+    fn is_own(&self, claim: &[u8]) -> bool {
+        let cell = claim.strip_suffix(UNFINISHED.as_bytes()).unwrap_or(claim);
+        Some(cell) == self.cells.name().map(str::as_bytes)
+    }
+
+    /// Makes the other cells refuse `part` while this cell's restore has it closed. Returns whether it was open.
+    ///
+    /// Fails if another cell has closed it first.
+    async fn close(
+        &self,
+        part: &str,
+        restore: Option<&restoring::Record>,
+    ) -> Result<bool, CellError> {
+        if restore.is_none_or(|it| !it.pending.has(part)) {
+            return Ok(false);
+        }
+        let (global, key) = (self.cells.global(), self.closed_key(part));
+        let was_open = match global.put_if(&key, "", 0).await {
+            Err(CellError::Conflict(_)) => false,
+            written => written.map(|_| true)?,
+        };
+        let closed = Closed::first_of_each(&global.read(Closed::scan()).await?.records);
+        match closed.iter().find(|it| it.part == part && Some(&*it.cell) != self.cells.name()) {
+            None => Ok(was_open),
+            Some(first) => {
+                global.delete(&key, None).await?;
+                Err(CellError::Unavailable(first.explain()))
+            }
+        }
+    }
+
+    fn closed_key(&self, part: &str) -> String {
+        Closed::key(self.cells.name().unwrap_or_default(), part)
+    }
+
+    /// Closes the global keys, and with them the tenants without a home, if this cell is the first in a new federation.
+    async fn close_federation(
+        &self,
+        federation: u64,
+        restore: Option<&restoring::Record>,
+    ) -> Result<(), CellError> {
+        let began_at = restore.map(|it| it.began_at);
+        if *self.closed_for.lock() == began_at {
+            return Ok(());
+        }
+        if self.is_new(federation).await? {
+            let claim = self.cells.global().get(&claim_key(federation, "/keys")).await?;
+            if claim.is_none_or(|it| self.is_own(&it.value)) && self.close(GLOBAL, restore).await? {
+                tokio::time::sleep(KNOWN_WITHIN).await;
+            }
+        }
+        *self.closed_for.lock() = began_at;
+        Ok(())
     }
 
     async fn is_new(&self, federation: u64) -> Result<bool, CellError> {
@@ -162,83 +270,36 @@ impl Part {
             current => Ok(current != federation),
         }
     }
-
-    /// Whether this cell restores the data that the backups of all cells have. Counters would add up if several did.
-    async fn claims(&self, federation: u64) -> Result<bool, CellError> {
-        if !self.is_new(federation).await? {
-            return Ok(false);
-        }
-        let (global, key, me) = (
-            self.cells.global(),
-            format!("purlin/restored/{federation:x}"),
-            self.cells.name().unwrap_or_default(),
-        );
-        match global.put_if(&key, me, 0).await {
-            Err(CellError::Conflict(_)) => {
-                Ok(global.get(&key).await?.is_some_and(|it| it.value == me))
-            }
-            result => result.map(|_| true),
-        }
-    }
-
-    /// Creates `tenant` if it is missing. Returns whether its keys are restored.
-    async fn begin_tenant(
-        &self,
-        federation: u64,
-        tenant: &str,
-        mut standbys: Vec<String>,
-        has_end: bool,
-    ) -> Result<bool, CellError> {
-        let (me, global) = (self.cells.name().unwrap_or_default(), self.cells.global());
-        let (key, is_new) = (unfinished_key(tenant), self.is_new(federation).await?);
-        // A tenant that is removed and created again has another first epoch.
-        let mark = |home: &Assignment| format!("{federation:x} {}", home.first_epoch.0);
-        let home = match self.cells.assignment(tenant).await {
-            Err(CellError::NotFound(_)) => {
-                let known = self.cells.status().await?.cells;
-                standbys.retain(|standby| known.iter().any(|cell| cell.name == *standby));
-                self.cells.place(tenant, Some(me), Some(&standbys)).await?;
-                self.cells.assignment(tenant).await?
-            }
-            Err(error) => return Err(error),
-            Ok(home) => {
-                let is_restored = home.cell == me
-                    && home.phase() != Some(Phase::Removal)
-                    && (is_new
-                        || global.get(&key).await?.is_some_and(|it| it.value == mark(&home))
-                        || self.is_unwritten(tenant).await?);
-                if !is_restored {
-                    tracing::warn!(
-                        tenant,
-                        "the restore skips a tenant that exists: remove it first to go back to the backup"
-                    );
-                    return Ok(false);
-                }
-                home
-            }
-        };
-        if has_end && !is_new {
-            global.put(&key, mark(&home)).await?;
-        }
-        Ok(true)
-    }
-
-    /// Whether `tenant` has never had a key, as after a restore that was interrupted before its mark.
-    async fn is_unwritten(&self, tenant: &str) -> Result<bool, CellError> {
-        let changes = self.cells.tenant(tenant).read(Read::Changes(Cursor::default())).await?;
-        Ok(changes.next.position == 0)
-    }
 }
 
-/// Returns the global key that exists from the first page of `tenant` to its last.
-fn unfinished_key(tenant: &str) -> String {
-    format!("purlin/restoring/{tenant}")
+fn claim_key(federation: u64, suffix: &str) -> String {
+    format!("purlin/restored/{federation:x}{suffix}")
 }
 
-fn write_all(store: Store, records: Vec<Record>) -> BoxFuture<'static, Result<(), CellError>> {
+/// Unless it `replaces`, it fails at a key that a client of another cell has written since the restore began.
+fn write_all(
+    store: Store,
+    records: Vec<Record>,
+    replaces: bool,
+) -> BoxFuture<'static, Result<(), CellError>> {
     let write = move |Record { key, value, .. }| {
         let store = store.clone();
-        async move { store.write(&key, value, None).await.map(drop) }
+        async move {
+            let expected = (!replaces && !key.starts_with("purlin/")).then_some(0);
+            match store.write(&key, value.clone(), expected).await {
+                Err(CellError::Conflict(_)) if value.is_none() => Ok(()),
+                Err(CellError::Conflict(_))
+                    if store.get(&key).await?.map(|it| it.value.to_vec()) == value =>
+                {
+                    Ok(())
+                }
+                Err(CellError::Conflict(_)) => Err(CellError::Invalid(format!(
+                    "another cell has written the global key {key:.80?} since the restore began: abandon \
+                     the restore, and repeat it with --overwrite"
+                ))),
+                written => written.map(drop),
+            }
+        }
     };
     Box::pin(stream::iter(records).map(write).buffer_unordered(WRITES_AT_ONCE).try_collect())
 }
@@ -251,27 +312,35 @@ fn convert(error: CellError) -> BackupError {
 }
 
 impl BackupPart for Part {
-    fn export<'a>(&'a self, _: &'a Host) -> BoxStream<'a, Result<Page, BackupError>> {
-        let todo: VecDeque<_> = self.cells.name().map(|_| Todo::Inventory).into_iter().collect();
-        Box::pin(stream::try_unfold((todo, 0), move |(mut todo, mut federation)| async move {
-            let next: BoxFuture<'_, _> = Box::pin(self.next(&mut todo, &mut federation));
-            let piece = next.await.map_err(convert)?;
-            Ok(piece.map(|piece| {
-                (Page::new(FORMAT, wire::encode(&(federation, piece))), (todo, federation))
-            }))
-        }))
+    fn export<'a>(&'a self, _: &'a Host) -> Pages<'a> {
+        self.export_from(Source::live()).expect("this part reads any source")
     }
 
-    fn restore<'a>(&'a self, _: &'a Host, page: Page) -> BoxFuture<'a, Result<(), BackupError>> {
+    fn export_from<'a>(&'a self, source: &'a Source) -> Option<Pages<'a>> {
+        if self.cells.name().is_none() || !source.selection.may_have(PREFIX) {
+            return Some(Box::pin(stream::empty()));
+        }
+        let next = move |exporter: Option<Exporter>| -> BoxFuture<'a, Result<_, CellError>> {
+            Box::pin(async move {
+                let mut exporter = match exporter {
+                    Some(exporter) => exporter,
+                    None => Exporter::begin(self, source).await?,
+                };
+                let piece = exporter.next(self, source).await?;
+                Ok(piece.map(|it| {
+                    (Page::new(FORMAT, wire::encode(&(exporter.federation, it))), Some(exporter))
+                }))
+            })
+        };
+        Some(Box::pin(stream::try_unfold(None, next).map_err(convert)))
+    }
+
+    fn restore<'a>(&'a self, host: &'a Host, page: Page) -> BoxFuture<'a, Result<(), BackupError>> {
         Box::pin(async move {
-            let Some((federation, piece)) =
-                wire::decode(&page.bytes).ok().filter(|_| page.version == FORMAT)
-            else {
-                let text =
-                    format!("a page of format {} is damaged or from a newer release", page.version);
-                return Err(BackupError::Refused(text));
-            };
-            self.restore_piece(federation, piece).await.map_err(convert)
+            let (federation, piece) =
+                decode(&page).ok_or_else(|| BackupError::unreadable(&page))?;
+            let restore = host.restoring().unfinished();
+            self.restore_piece(federation, piece, restore.as_ref()).await.map_err(convert)
         })
     }
 }
@@ -289,8 +358,11 @@ mod tests {
     #[test]
     fn this_release_and_0_1_2_read_each_others_tenants() {
         let earlier = EarlierPiece::Tenant("acme".to_owned(), Vec::new());
-        let piece = Piece::Tenant("acme".to_owned(), Vec::new(), Some(true));
-        assert!(matches!(wire::decode(&wire::encode(&earlier)), Ok(Piece::Tenant(_, _, None))));
+        let piece = Piece::Tenant("acme".to_owned(), Vec::new(), Some(true), None);
+        assert!(matches!(
+            wire::decode(&wire::encode(&earlier)),
+            Ok(Piece::Tenant(_, _, None, None))
+        ));
         assert_eq!(wire::decode::<EarlierPiece>(&wire::encode(&piece)).unwrap(), earlier);
     }
 }

@@ -1,10 +1,12 @@
 //! The keys of a tenant, or the global keys.
 
 use bytes::Bytes;
+use purlin_host::selection::Selection;
 
 use super::Cells;
 use crate::{
     CellError,
+    capability::backup,
     config::check_tenant,
     state::keys::{Batch, Read, Record, Write},
     wire::{Place, Request},
@@ -121,6 +123,13 @@ impl Store {
         if let Place::Home(tenant) | Place::Copy(tenant) = &self.place {
             check_tenant(tenant).map_err(CellError::Invalid)?;
         }
-        Ok(self.place.clone())
+        let is_closed = |pending: &Selection| match &self.place {
+            Place::Home(tenant) | Place::Copy(tenant) => pending.has(&backup::part_of(tenant)),
+            Place::Global | Place::AnyVoter => pending.has(backup::GLOBAL),
+        };
+        match self.cells.inner()?.restoring.refusal(is_closed) {
+            Some(why) => Err(CellError::Unavailable(why)),
+            None => Ok(self.place.clone()),
+        }
     }
 }

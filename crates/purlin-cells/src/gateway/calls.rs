@@ -35,7 +35,10 @@ impl Gateway {
             )));
         }
         let (cells, tenant) = match route {
-            Route::Home(tenant) => (vec![self.home(&tenant).await?.cell], Some(tenant)),
+            Route::Home(tenant) => {
+                Box::pin(self.check_key(&wire::Place::Home(tenant.clone()), "")).await?;
+                (vec![self.home(&tenant).await?.cell], Some(tenant))
+            }
             Route::Cell(cell) if self.view.lock().cells.contains_key(&cell) => (vec![cell], None),
             Route::Cell(cell) => {
                 return Err(CellError::NotFound(format!("no cell is named {cell:.40?}")));

@@ -106,6 +106,7 @@ impl Gateway {
             .into_iter()
             .filter(|(_, (at, _))| at.elapsed() < NOTED_FOR);
         let mut alarms: Vec<_> = noted.map(|(code, (_, text))| Alarm::error(code, text)).collect();
+        alarms.extend(self.restore_alarm());
         if let Some(text) = self
             .federation()
             .ok()

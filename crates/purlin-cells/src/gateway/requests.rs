@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::{Gateway, RETRY_AFTER, WITHIN};
 use crate::{
     CellError, Cells,
+    capability::backup,
     config::{cell_of, parse_gateway},
     feed::Feeds,
     state::{
@@ -66,7 +67,10 @@ impl Gateway {
                 Request::Manage(it) => {
                     Box::pin(self.manage(it, deadline)).await.map(|()| encode(&()))
                 }
-                Request::Inventory => self.state(|state| encode(&self.inventory(state))),
+                Request::Inventory => {
+                    self.read_directory(FRESH_WITHIN).await.ok();
+                    self.state(|state| encode(&self.inventory(state)))
+                }
             })
         })
     }
@@ -82,6 +86,12 @@ impl Gateway {
             let cell = cell_of(&context.from.name);
             Some(match admitted.and_then(|()| wire::decode(&body)) {
                 Err(error) => Err(error),
+                // The restore of another cell reads the changes to find the newest copy.
+                Ok(
+                    Remote::Read(tenant, Read::Key(_) | Read::Scan(..)) | Remote::Write(tenant, _),
+                ) if let Some(why) = self.closed_by_restore(&backup::part_of(&tenant)) => {
+                    Err(CellError::Unavailable(why))
+                }
                 Ok(Remote::Read(tenant, read)) => {
                     Box::pin(self.read_here(&tenant, read, deadline)).await
                 }
@@ -112,6 +122,7 @@ impl Gateway {
         if matches!(place, Place::Global) {
             Box::pin(self.check_founding(deadline - Instant::now())).await?;
         }
+        Box::pin(self.check_read(&place, &read)).await?;
         match place {
             Place::Global => Ok(global
                 .read(&encode(&Query::Keys(read)), deadline - Instant::now())
@@ -135,8 +146,10 @@ impl Gateway {
                 let copy =
                     state.copies.get(&tenant).filter(|copy| copy.progress.epoch > Epoch::NONE);
                 let none = || format!("{} has no copy of the tenant {tenant}", self.config.name);
-                copy.map(|copy| encode(&copy.keys.read(&read)))
-                    .ok_or_else(|| CellError::NotFound(none()))
+                copy.map(|it| {
+                    encode(&it.keys.read(&read).in_history(state.federation, it.progress.epoch))
+                })
+                .ok_or_else(|| CellError::NotFound(none()))
             })?,
             Place::Home(tenant) => match self.home(&tenant).await?.cell {
                 cell if cell == self.config.name => self.read_here(&tenant, read, deadline).await,
@@ -147,9 +160,12 @@ impl Gateway {
 
     async fn write(&self, place: Place, write: Write, deadline: Instant) -> Reply {
         write.check()?;
+        if matches!(place, Place::Global) {
+            Box::pin(self.check_founding(deadline - Instant::now())).await?;
+        }
+        Box::pin(self.check_key(&place, &write.key)).await?;
         match place {
             Place::Global => {
-                Box::pin(self.check_founding(deadline - Instant::now())).await?;
                 let command = directory::Command::Write(write);
                 self.global_command(command, deadline - Instant::now()).await.map(|it| encode(&it))
             }
@@ -166,7 +182,8 @@ impl Gateway {
     async fn read_here(&self, tenant: &str, read: Read, deadline: Instant) -> Reply {
         let lease = self.lease(tenant)?;
         let read = |state: &CellState| {
-            state.open(tenant, lease.epoch).map(|copy| encode(&copy.keys.read(&read)))
+            let batch = state.open(tenant, lease.epoch).map(|copy| copy.keys.read(&read));
+            batch.map(|it| encode(&it.in_history(state.federation, lease.epoch)))
         };
         let batch = self.group.linearizable(deadline - Instant::now(), read).await?.value?;
         let expired =
@@ -223,7 +240,7 @@ impl Gateway {
 
     /// Lists the tenants by their copies, so that a cell that reaches no other can be backed up.
     fn inventory(&self, state: &CellState) -> Inventory {
-        let view = self.view.lock();
+        let (closed, view) = (Some(self.closed_by_others()), self.view.lock());
         let is_home = |tenant: &str, epoch| match view.homes.get(tenant) {
             Some(home) => home.cell == self.config.name,
             None => state.progress(tenant).is_open(epoch),
@@ -233,7 +250,14 @@ impl Gateway {
             copies.filter(|(tenant, epoch)| *epoch > Epoch::NONE && is_home(tenant, *epoch));
         let standbys =
             |tenant| view.homes.get(tenant).map(|it| it.standbys.clone()).unwrap_or_default();
+        let others = |tenant: &String| {
+            let home = view.homes.get(tenant).filter(|it| it.cell != self.config.name)?;
+            let cells = home.standbys.iter().chain([&home.cell]);
+            Some((tenant.clone(), cells.filter(|it| **it != self.config.name).cloned().collect()))
+        };
         Inventory {
+            closed,
+            copies: Some(state.copies.keys().filter_map(others).collect()),
             federation: state.federation,
             exports: state.exports.values().cloned().collect(),
             tenants: homed.map(|(tenant, _)| (tenant.clone(), standbys(tenant))).collect(),
@@ -258,6 +282,7 @@ impl Gateway {
             Manage::Voters(voters) => return self.set_voters(&voters, deadline).await,
             Manage::Home(tenant, cell, standbys) => {
                 self.read_directory(deadline - Instant::now()).await?;
+                Box::pin(self.check_known(&tenant)).await?;
                 let home = cell.map(|cell| Change::Home {
                     standbys: standbys.clone().unwrap_or_else(|| self.default_standbys(&cell)),
                     lease_ms: purlin_host::measure::millis(self.config.lease),

@@ -8,19 +8,19 @@ use purlin_core::{Instant, NodeId};
 use purlin_services::keeper::usable_for;
 use tokio::time::sleep;
 
-use super::{Gateway, RETRY_AFTER, WITHIN, federation::has_tag};
+use super::{Gateway, RETRY_AFTER, WITHIN, federation::has_tag, restores::KNOWN_WITHIN};
 use crate::{
     CellError,
     config::cell_of,
     state::{
         Epoch, cell,
-        directory::{Assignment, CellRecord, Changes, Command, Phase, Query, name_taken},
+        directory::{Assignment, CellRecord, Changes, Closed, Command, Phase, Query, name_taken},
         duty,
     },
     wire,
 };
 
-const READ_EVERY: Duration = Duration::from_millis(250);
+pub(super) const READ_EVERY: Duration = Duration::from_millis(250);
 /// While a tenant of this cell moves, each phase waits for a read.
 const READ_EVERY_IN_CHANGE: Duration = Duration::from_millis(25);
 /// A gateway that is not active needs only the names of the cells.
@@ -34,6 +34,7 @@ pub(crate) struct View {
     pub(crate) cells: BTreeMap<String, CellRecord>,
     pub(super) voters: Vec<String>,
     pub(crate) homes: BTreeMap<String, Assignment>,
+    pub(super) closed: Vec<Closed>,
     /// When the last successful read began, on the clock that includes suspensions.
     pub(super) confirmed_at: Option<Instant>,
     /// The periodic reads that have failed since this gateway joined the federation.
@@ -64,7 +65,7 @@ impl View {
             (changes.federation, changes.removals, changes.version);
         self.cells = changes.cells.unwrap_or_else(|| std::mem::take(&mut self.cells));
         self.homes.extend(changes.homes);
-        self.voters = changes.voters;
+        (self.voters, self.closed) = (changes.voters, changes.closed.unwrap_or_default());
     }
 }
 
@@ -102,6 +103,7 @@ impl Gateway {
                         continue;
                     }
                     self.restore_vote().await;
+                    self.open_restored_parts().await;
                     if let Err(CellError::Invalid(why)) = self.register().await {
                         self.note("cell_name", why);
                     }
@@ -136,7 +138,7 @@ impl Gateway {
     /// Fails if the global group was founded again. A second founding takes seconds, so a recent read of
     /// the directory is enough.
     pub(super) async fn check_founding(&self, within: Duration) -> Result<(), CellError> {
-        match self.has_read_within(4 * READ_EVERY) {
+        match self.has_read_within(KNOWN_WITHIN) {
             true => Ok(()),
             false => self.read_directory(within).await,
         }

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, io};
 use minicbor::{Decode, Encode};
 use purlin_consensus::{
     Effects, Machine, Meta,
+    machine::QueryReply,
     snapshot::{SnapshotError, SnapshotReader, SnapshotWriter},
 };
 use purlin_core::invariants::Violations;
@@ -12,9 +13,9 @@ use purlin_core::invariants::Violations;
 use super::{
     Epoch,
     copy::{Progress, Step, TenantCopy},
-    keys::Write,
+    keys::{Cursor, Read, Write},
 };
-use crate::{CellError, Export};
+use crate::{CellError, Export, wire};
 
 const EXPORTS_MAX: usize = 64;
 /// The size of all copies at which a home refuses to grow.
@@ -46,6 +47,17 @@ pub(crate) enum Command {
     Steps(#[n(0)] u64, #[n(1)] Vec<(String, Step)>),
     #[n(7)]
     DiscardLosses(#[n(0)] String),
+}
+
+/// What a backup asks of the state at its cut.
+#[derive(Debug, Encode, Decode)]
+pub(crate) enum Question {
+    /// The [`Progress`] of each tenant that has keys here, by its name.
+    #[n(0)]
+    Copies,
+    /// A batch of a tenant's keys.
+    #[n(1)]
+    Changes(#[n(0)] String, #[n(1)] Cursor),
 }
 
 #[derive(Debug)]
@@ -175,11 +187,25 @@ impl Machine for CellState {
     const NAME: &'static str = "cell";
     const VERSION: u32 = 1;
     const COMPARES_STATE: bool = true;
+    const STRICT_COMMANDS: bool = false;
     type Command = Command;
     type Reply = Result<u64, CellError>;
 
     fn apply(&mut self, _: &Meta, command: Command, _: &mut Effects) -> Self::Reply {
         self.run(command)
+    }
+
+    fn query(&self, query: &[u8]) -> Option<QueryReply> {
+        let answer = match wire::decode(query).ok()? {
+            Question::Copies => {
+                let all = self.copies.iter().map(|(tenant, copy)| (tenant, copy.progress));
+                wire::encode(&Vec::from_iter(all.filter(|(_, it)| it.epoch > Epoch::NONE)))
+            }
+            Question::Changes(tenant, cursor) => {
+                wire::encode(&self.copies.get(&tenant)?.keys.read(&Read::Changes(cursor)))
+            }
+        };
+        Some(QueryReply { answer: answer.into(), is_news: true })
     }
 
     fn find_violations(&self, found: &mut Violations) {

@@ -13,7 +13,7 @@ use purlin_core::invariants::Violations;
 
 use super::{
     CELLS_MAX, Epoch, TENANTS_MAX,
-    keys::{Keys, Read, Write},
+    keys::{Keys, Read, Record, Write},
 };
 use crate::CellError;
 
@@ -21,6 +21,45 @@ const STANDBYS_MAX: usize = 8;
 /// A copy that has missed more epochs counts all of its writes as lost.
 const STARTS_MAX: usize = 64;
 const PAGE_HOMES: usize = 256;
+/// The most closed parts that a gateway learns. A restore closes one tenant at a time, and keeps those that fail.
+const CLOSED_MAX: usize = 1_000;
+
+/// A part of a backup that a cell has begun to load. It is the global key [`Closed::key`], with an empty value.
+#[derive(Debug, Clone, Encode, Decode)]
+pub(crate) struct Closed {
+    #[n(0)]
+    pub(crate) cell: String,
+    #[n(1)]
+    pub(crate) part: String,
+    /// The version of the key.
+    #[n(2)]
+    pub(crate) version: u64,
+}
+
+impl Closed {
+    pub(crate) const PREFIX: &str = "purlin/closed/";
+
+    pub(crate) fn key(cell: &str, part: &str) -> String {
+        format!("{}{cell}/{part}", Self::PREFIX)
+    }
+
+    pub(crate) fn scan() -> Read {
+        Read::Scan(Self::PREFIX.to_owned(), String::new(), CLOSED_MAX)
+    }
+
+    /// Returns the first key of each part. Two cells that both counted would block each other.
+    pub(crate) fn first_of_each(records: &[Record]) -> Vec<Self> {
+        let mut all = Vec::from_iter(records.iter().filter_map(Self::of));
+        all.sort_by(|a, b| (&a.part, a.version).cmp(&(&b.part, b.version)));
+        all.dedup_by(|later, first| later.part == first.part);
+        all
+    }
+
+    fn of(record: &Record) -> Option<Self> {
+        let (cell, part) = record.key.strip_prefix(Self::PREFIX)?.split_once('/')?;
+        Some(Self { cell: cell.to_owned(), part: part.to_owned(), version: record.version() })
+    }
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct CellRecord {
@@ -193,6 +232,9 @@ pub(crate) struct Changes {
     pub(crate) is_last: bool,
     #[n(6)]
     pub(crate) voters: Vec<String>,
+    /// Release 0.1.2 lacks it.
+    #[n(7)]
+    pub(crate) closed: Option<Vec<Closed>>,
 }
 
 #[derive(Debug, Default)]
@@ -339,7 +381,12 @@ impl Directory {
             homes,
             is_last: last.is_none(),
             voters: self.voters.clone(),
+            closed: Some(self.closed()),
         }
+    }
+
+    fn closed(&self) -> Vec<Closed> {
+        Closed::first_of_each(&self.keys.read(&Closed::scan()).records)
     }
 }
 
@@ -409,6 +456,7 @@ impl Machine for Directory {
     const NAME: &'static str = "cells-directory";
     const VERSION: u32 = 1;
     const COMPARES_STATE: bool = true;
+    const STRICT_COMMANDS: bool = false;
     type Command = Command;
     type Reply = Result<u64, CellError>;
 
@@ -422,7 +470,9 @@ impl Machine for Directory {
     fn query(&self, query: &[u8]) -> Option<QueryReply> {
         let answer = match decode_whole(query).ok()? {
             Query::Since(version, removals) => encoded(&self.since(version, removals)),
-            Query::Keys(read) => encoded(&self.keys.read(&read)),
+            Query::Keys(read) => {
+                encoded(&self.keys.read(&read).in_history(self.federation, Epoch::NONE))
+            }
         };
         Some(QueryReply { answer, is_news: true })
     }

@@ -110,6 +110,15 @@ pub(crate) struct Batch {
     pub(crate) next: Cursor,
     #[n(4)]
     pub(crate) horizon: u64,
+    /// The federation and the tenant's epoch. A shipment lacks them, and so does a reply of release 0.1.2.
+    #[n(5)]
+    pub(crate) history: Option<(u64, Epoch)>,
+}
+
+impl Batch {
+    pub(crate) fn in_history(self, federation: u64, epoch: Epoch) -> Self {
+        Self { history: Some((federation, epoch)), ..self }
+    }
 }
 
 #[derive(Debug, Default)]

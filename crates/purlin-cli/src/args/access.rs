@@ -46,16 +46,17 @@ Examples:
 
 Roles: read watches and reads. operate also writes data, manages jobs and supervisors, and drains.
 administer also runs programs, takes backups, changes membership and manages tokens.
+backup only takes backups: it is administer with the grant backup.
 
 Services: topics, state, ephemeral, flags, kv, locks, elections, caches, registry, groups,
 presence, programs, supervisors, events, tables, pipelines, tenants, modules; without a prefix:
-jobs, members, metrics.
+jobs, members, metrics, backup.
 Needs the role administer.")]
 pub(crate) struct CreateTokenArgs {
     /// Label in listings and the audit log; with --join, the name of the new node
     pub(crate) name: String,
     /// What the token may do
-    #[arg(long, default_value = "read", ignore_case = true, value_parser = PossibleValuesParser::new(Role::ALL.map(Role::as_str)))]
+    #[arg(long, default_value = "read", ignore_case = true, value_parser = PossibleValuesParser::new(Role::ALL.map(Role::as_str).into_iter().chain(["backup"])))]
     pub(crate) role: String,
     /// Restrict the role to a service, or to its names with a prefix [default: the whole API]
     #[arg(long, value_name = "SERVICE[:PREFIX]")]

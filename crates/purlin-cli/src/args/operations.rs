@@ -8,20 +8,35 @@ use purlin_command::{files::Secret, parsers::key_value};
 use super::LogArgs;
 
 #[derive(Debug, Args)]
+pub(crate) struct PartArgs {
+    /// Only this part, such as events or tables/users; repeat it for several
+    #[arg(long, value_name = "PART")]
+    pub(crate) only: Vec<String>,
+    /// Leave this part out; repeat it for several
+    #[arg(long, value_name = "PART")]
+    pub(crate) skip: Vec<String>,
+}
+
+#[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   purlin backup monday.purlin
   purlin backup monday.purlin --passphrase-file /etc/purlin/backup.pass
+  purlin backup - --skip events/clicks | zstd > monday.purlin.zst
   purlin restore monday.purlin --check           verify the file
 
-The cluster keeps serving. All keys are read at one revision, which needs a majority.
+The cluster keeps serving. Keys, jobs, events, tables and Raft groups are read at one moment.
+Parts: keys, crdts, flags, programs, jobs, pipelines, events/SCOPE, tables/NAME, shards/STORE,
+cells/TENANT, groups/NAME. The first word selects all of its kind, and a final * any ending.
 Not included: locks, leases and their keys, programs with --restart never, caches, ephemeral
-values, issued tokens and certificates. Jobs and workflows are included, with their queues and
-cron entries. The file has mode 600 and appears only when it is complete.
-Needs the token.")]
+values, issued tokens and certificates. The file has mode 600 and appears only when it is complete.
+Exit code 1: nothing was written. 3: the backup is partial, and names what it lacks; it does not
+replace an earlier file, but is written to FILE.incomplete. Needs the role backup or administer.")]
 pub(crate) struct BackupArgs {
-    /// File to write; an earlier backup at this path is replaced
+    /// File to write, or - for the standard output; an earlier backup at this path is replaced
     pub(crate) file: PathBuf,
+    #[command(flatten)]
+    pub(crate) parts: PartArgs,
     /// Encrypt with the passphrase in the first line of this file (/dev/stdin for a pipe)
     #[arg(long, value_name = "FILE")]
     pub(crate) passphrase_file: Option<PathBuf>,
@@ -34,15 +49,34 @@ Examples:
   purlin --cluster new restore monday.purlin
   purlin --cluster staging restore monday.purlin --skip-programs
   purlin --cluster scratch restore monday.purlin --skip-programs --record-in prod
-  purlin restore monday.purlin --overwrite       complete an interrupted restore
+  purlin restore monday.purlin --only tables/users --as users_monday
+  purlin restore monday.purlin --paused          inspect the data first; then: purlin restore --resume
+  zstd -dc monday.purlin.zst | purlin restore -
 
-The whole file is verified before anything is written. Programs start last, so stop the original
+The whole file is verified before anything is written. Until the restore ends, its parts refuse
+clients. It ends by comparing them with the backup. Programs start last, so stop the original
 cluster first. Revisions, fencing tokens and sequences continue above their values in the backup.
-Exit code 1: nothing was written. 3: the restore is incomplete; repeat it with --overwrite.
+`purlin backup --help` lists the parts.
+Exit code 1: nothing was written. 3: the restore is incomplete; the same command continues it.
 Needs the token.")]
 pub(crate) struct RestoreArgs {
-    /// File written by `purlin backup`
-    pub(crate) file: PathBuf,
+    /// File written by `purlin backup`, or - for the standard input
+    #[arg(required_unless_present_any = ["abandon", "resume"])]
+    pub(crate) file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) parts: PartArgs,
+    /// Give the one table or scope of --only this name
+    #[arg(long = "as", value_name = "NAME", requires = "only")]
+    pub(crate) new_name: Option<String>,
+    /// Serve clients afterwards, but run no job, subscription, pipeline or program
+    #[arg(long, conflicts_with = "check")]
+    pub(crate) paused: bool,
+    /// Start the jobs, subscriptions and pipelines that --paused has left waiting
+    #[arg(long, conflicts_with_all = ["file", "abandon", "only", "skip", "paused", "check", "overwrite"])]
+    pub(crate) resume: bool,
+    /// End an unfinished restore, and open its parts although they may be incomplete
+    #[arg(long, conflicts_with_all = ["file", "only", "skip", "paused", "check", "overwrite"])]
+    pub(crate) abandon: bool,
     /// Decrypt with the passphrase in the first line of this file (/dev/stdin for a pipe)
     #[arg(long, value_name = "FILE")]
     pub(crate) passphrase_file: Option<PathBuf>,

@@ -81,17 +81,17 @@ impl Header {
 }
 
 /// The contents of an opened file.
-pub(super) enum Contents {
+pub(super) enum Contents<R = File> {
     /// The verified contents of a file of format 1.
     Whole(Bytes),
     /// An open file of format 2. Its header is read, and its segments are read on demand.
-    Segments(Box<SegmentReader<File>>),
+    Segments(Box<SegmentReader<R>>),
 }
 
 /// Opens a file of either format.
-pub(super) fn open(path: &Path, passphrase: Option<&Secret>) -> Result<Contents, String> {
+pub(super) fn open(mut file: File, passphrase: Option<&Secret>) -> Result<Contents, String> {
     let unreadable = |error: io::Error| error.to_string();
-    let (mut file, mut bytes) = (File::open(path).map_err(unreadable)?, Vec::new());
+    let mut bytes = Vec::new();
     (&mut file).take(HEADER_BYTES as u64).read_to_end(&mut bytes).map_err(unreadable)?;
     if !bytes.starts_with(MAGIC) {
         return Err("the file is not a Purlin backup".to_owned());
@@ -173,18 +173,10 @@ pub(super) fn check_destination(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Replaces `path` with `bytes`, and returns their number.
-pub(super) fn write(path: &Path, bytes: &[u8]) -> io::Result<u64> {
-    let mut partial = PartialFile::create(path)?;
-    partial.write_all(bytes)?;
-    partial.commit()
-}
-
 /// A file that is being written beside its destination. Dropping it removes it.
 pub(super) struct PartialFile {
     file: File,
     path: PathBuf,
-    destination: PathBuf,
 }
 
 impl PartialFile {
@@ -193,16 +185,14 @@ impl PartialFile {
         let path =
             destination.with_added_extension(format!("{}.partial", files::random_hex::<4>()));
         let file = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&path)?;
-        Ok(Self { file, path, destination: destination.to_owned() })
+        Ok(Self { file, path })
     }
 
-    /// Replaces the destination atomically and durably. Returns the size of the file.
-    pub(super) fn commit(self) -> io::Result<u64> {
+    /// Replaces the destination atomically and durably. It must be in the same directory.
+    pub(super) fn commit(self, destination: &Path) -> io::Result<()> {
         self.file.sync_all()?;
-        let bytes = self.file.metadata()?.len();
-        fs::rename(&self.path, &self.destination)?;
-        directory_of(&self.destination)?.sync_all()?;
-        Ok(bytes)
+        fs::rename(&self.path, destination)?;
+        directory_of(destination)?.sync_all()
     }
 }
 
@@ -230,6 +220,12 @@ fn directory_of(path: &Path) -> io::Result<File> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
+        let mut partial = PartialFile::create(path)?;
+        partial.write_all(bytes)?;
+        partial.commit(path)
+    }
 
     #[test]
     fn damage_at_any_byte_is_detected() {
@@ -263,7 +259,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         write(&path, &Header::new(3, None).bytes).unwrap();
-        assert!(open(&path, None).err().unwrap().contains("format 3"));
+        assert!(open(File::open(&path).unwrap(), None).err().unwrap().contains("format 3"));
     }
 
     #[test]

@@ -14,7 +14,7 @@ pub(super) fn commands() -> Commands {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Save the cluster's keys, CRDTs, flags, programs, jobs and events to a file
+    /// Save the cluster's data, as it is at one moment, to a file
     Backup(BackupArgs),
     /// Load a backup into a running cluster
     Restore(RestoreArgs),

@@ -1,10 +1,13 @@
-//! Tests of `purlin restore`, most with a stored, encrypted backup of format 1.
+//! Tests of `purlin backup` and `purlin restore`, some with a stored, encrypted backup of format 1.
 
-use std::fs;
+use std::{fs, process::Stdio};
+
+use nix::sys::signal::Signal;
+use purlin_testkit::TestPostgres;
 
 use crate::{
     monitoring::request,
-    support::{Cluster, Sandbox, TIMEOUT, code_and_output, wait_until},
+    support::{Cluster, Sandbox, TIMEOUT, code_and_output, has_exited, wait_until},
 };
 
 const RESTORE: &str = "restore file --passphrase-file passphrase";
@@ -129,9 +132,9 @@ fn the_jobs_of_a_stored_backup_are_restored() {
     assert!(user.expect_exit(0, "jobs show hello:later --output json").contains("1.10"));
 }
 
-/// The fault was a race between the nodes, which most restores lost.
+/// The retention of the new nodes must not hide the history.
 #[test]
-fn the_retention_of_the_new_nodes_does_not_hide_a_restored_job_history() {
+fn a_restored_store_knows_its_history_its_unique_keys_and_its_recent_requests() {
     let start = |nodes, more: &[&str]| {
         let mut sandbox = Sandbox::new();
         let settings = [("PURLIN_WORK__ENDED_IN_MEMORY", "10"), ("PURLIN_WORK__RETENTION", "720h")];
@@ -148,10 +151,294 @@ fn the_retention_of_the_new_nodes_does_not_hide_a_restored_job_history() {
         let moved = metrics.lines().find_map(|it| it.strip_prefix("purlin_work_moved_total "))?;
         (moved != "0").then_some(())
     });
+    let repeated = old.sandbox.expect_exit(0, "jobs enqueue charge --idempotency-key k");
     let (new, file) = (start(3, &[]), old.sandbox.path("backup"));
     old.sandbox.expect_exit(0, &format!("backup {}", file.display()));
-    new.sandbox.expect_exit(0, &format!("restore {}", file.display()));
+    new.sandbox.expect_exit(0, &format!("restore {} --paused", file.display()));
+    // No read has told the node of the history yet.
+    assert_eq!(new.sandbox.expect_exit(0, "jobs enqueue charge --unique 0"), "1");
+    assert_eq!(new.sandbox.expect_exit(0, "jobs enqueue charge --idempotency-key k"), repeated);
+    new.sandbox.expect_exit(0, "restore --resume");
     for id in 1..=30 {
         new.sandbox.expect_exit(0, &format!("jobs show {id}"));
     }
+}
+
+/// Starts a node with a key, a job, two scopes of two events, and two tables of two rows.
+fn with_data() -> Cluster {
+    let cluster = Cluster::start(1);
+    let user = &cluster.sandbox;
+    user.wait_for_output("kv ls", "");
+    user.expect_exit(0, "kv put plan gold");
+    user.expect_exit(0, "jobs enqueue mail");
+    fs::write(user.path("rows.jsonl"), "{\"id\":1}\n{\"id\":2}\n").unwrap();
+    for name in ["shop", "logs"] {
+        (0..2).for_each(|_| {
+            drop(user.expect_exit(0, &format!("eventstore append Seen {{}} --scope {name}")))
+        });
+        user.expect_exit(0, &format!("table create {name} --key id"));
+        user.expect_exit(0, &format!("table import {name} rows.jsonl"));
+    }
+    cluster
+}
+
+/// Starts an empty node that has the backup of `old` as `file`.
+fn with_backup_of(old: &Cluster, options: &str) -> Cluster {
+    old.sandbox.expect_exit(0, format!("backup file {options}").trim());
+    let new = Cluster::start(1);
+    fs::copy(old.sandbox.path("file"), new.sandbox.path("file")).unwrap();
+    new.sandbox.wait_for_output("kv ls", "");
+    new
+}
+
+fn parts(report: &serde_json::Value) -> Vec<&str> {
+    report["contents"].as_object().unwrap().keys().map(String::as_str).collect()
+}
+
+#[test]
+fn the_report_counts_events_rows_and_jobs() {
+    let report = with_data().sandbox.expect_exit(0, "backup file");
+    assert!(report.contains("1 key, 1 job, 4 events, 4 rows, 2 scopes, 2 tables"), "{report}");
+}
+
+#[test]
+fn both_commands_select_parts() {
+    let old = with_data();
+    assert!(old.sandbox.expect_exit(2, "backup file --only keys --skip kv").contains("leaves out"));
+    assert!(old.sandbox.expect_exit(1, "backup other --only evnts").contains("there is no part"));
+    assert!(
+        old.sandbox
+            .expect_exit(1, "backup other --only tables/shpo")
+            .contains("no part tables/shpo")
+    );
+    let new = with_backup_of(&old, "--skip events/logs --skip KV");
+    let user = &new.sandbox;
+    assert_eq!(
+        parts(&user.json("restore file --check")),
+        ["events/shop", "jobs", "tables/logs", "tables/shop"]
+    );
+    assert!(user.expect_exit(1, "restore file --only keys").contains("it has events/shop, jobs"));
+    assert_eq!(
+        parts(&user.json("restore file --only tables,jobs --skip tables/logs")),
+        ["jobs", "tables/shop"]
+    );
+    assert_eq!(parts(&user.json("backup after")), ["jobs", "tables/shop"]);
+}
+
+#[test]
+fn a_table_and_a_scope_are_restored_beside_their_originals() {
+    let cluster = with_data();
+    let user = &cluster.sandbox;
+    user.expect_exit(0, "backup file");
+    assert!(
+        user.expect_exit(1, "restore file --only tables/shop --as logs")
+            .contains("already has data in tables/logs")
+    );
+    user.expect_exit(0, "restore file --only tables/shop --as archive.shop");
+    user.expect_exit(0, "restore file --only events/shop --as copy");
+    let after = user.json("backup after");
+    assert_eq!(after["contents"]["tables/archive.shop"]["row"], 2);
+    assert_eq!(after["contents"]["events/copy"]["event"], 2);
+}
+
+#[test]
+fn a_backup_passes_through_a_pipe() {
+    let (old, new) = (with_data(), Cluster::start(1));
+    new.sandbox.wait_for_output("kv ls", "");
+    let mut backup = old.sandbox.purlin(&["backup", "-"]).stdout(Stdio::piped()).spawn().unwrap();
+    let restored = new
+        .sandbox
+        .purlin(&["restore", "-"])
+        .stdin(backup.stdout.take().unwrap())
+        .output()
+        .unwrap();
+    assert!(backup.wait().unwrap().success());
+    assert!(code_and_output(&restored).1.contains("4 events, 4 rows"), "{restored:?}");
+}
+
+/// Leaves the restore of `file` unfinished: the node refuses the events, because their scope cannot be created.
+fn with_refused_scope() -> Cluster {
+    let mut sandbox = Sandbox::new();
+    sandbox.env.push(("PURLIN_EVENTS__SCOPES_MAX", "2".to_owned()));
+    let (old, new) = (with_data(), Cluster::start_with(sandbox, 1, &[]));
+    old.sandbox.expect_exit(0, "backup file");
+    fs::copy(old.sandbox.path("file"), new.sandbox.path("file")).unwrap();
+    new.sandbox.wait_for_output("kv ls", "");
+    assert!(new.sandbox.expect_exit(3, "restore file").contains("it lacks events/shop"));
+    new
+}
+
+#[test]
+fn a_refused_part_stays_closed_through_a_restart_and_the_others_serve() {
+    let mut cluster = with_refused_scope();
+    cluster.signal(1, Signal::SIGKILL);
+    let pid = cluster.pid(1);
+    wait_until("the node has ended", TIMEOUT, || has_exited(pid).then_some(()));
+    cluster.start_node(1);
+    let user = &cluster.sandbox;
+    user.wait_for_output("kv get plan", "gold");
+    let status = code_and_output(&user.run(&["status"])).1;
+    assert!(status.contains("restore --abandon`; it affects events/shop"), "{status}");
+    assert!(user.expect_exit(3, "backup after").contains("without events/shop"));
+    user.expect_exit(0, "restore --abandon");
+    user.expect_exit(0, "backup after");
+}
+
+#[test]
+fn a_repeated_restore_keeps_what_clients_wrote_to_the_complete_parts() {
+    let cluster = with_refused_scope();
+    cluster.sandbox.expect_exit(0, "kv put plan platinum");
+    cluster.sandbox.expect_exit(3, "restore file");
+    assert_eq!(cluster.sandbox.expect_exit(0, "kv get plan"), "platinum");
+}
+
+#[test]
+fn a_partial_backup_does_not_replace_an_earlier_file() {
+    let cluster = with_refused_scope();
+    let (user, earlier) = (&cluster.sandbox, fs::read(cluster.sandbox.path("file")).unwrap());
+    user.expect_exit(3, "backup file");
+    assert_eq!(fs::read(user.path("file")).unwrap(), earlier);
+    assert!(
+        user.expect_exit(3, "restore file.incomplete --check")
+            .contains("partial backup without events/shop")
+    );
+}
+
+#[test]
+fn a_paused_restore_serves_clients_until_it_is_resumed() {
+    let new = with_backup_of(&with_data(), "");
+    let user = &new.sandbox;
+    user.expect_exit(0, "restore file --paused");
+    assert_eq!(user.expect_exit(0, "kv get plan"), "gold");
+    assert!(code_and_output(&user.run(&["status"])).1.contains("restore --resume"));
+    user.expect_exit(0, "restore --resume");
+    assert!(user.expect_exit(1, "restore --resume").contains("no restore is unfinished or paused"));
+}
+
+#[test]
+fn the_role_backup_can_only_back_up() {
+    let cluster = with_data();
+    let user = &cluster.sandbox;
+    fs::write(user.path("token"), user.expect_exit(0, "token create nightly --role backup"))
+        .unwrap();
+    let (code, _, notes) = code_and_output(&user.run(&["--token-file", "token", "backup", "file"]));
+    assert_eq!((code, notes.as_str()), (Some(0), ""));
+    for line in ["restore file --overwrite", "kv put plan iron", "token create more"] {
+        user.expect_exit(1, &format!("--token-file token {line}"));
+    }
+}
+
+#[test]
+fn a_store_that_the_backup_lacks_repeats_no_number_of_the_original() {
+    let (old, new) = (Cluster::start(1), Cluster::start(1));
+    let file = old.sandbox.path("early");
+    old.sandbox.wait_for_output("kv put a 1", "");
+    old.sandbox.expect_exit(0, &format!("backup {}", file.display()));
+    new.sandbox.wait_for_output("kv ls", "");
+    new.sandbox.expect_exit(0, &format!("restore {}", file.display()));
+    let id = new.sandbox.json("jobs enqueue mail")["jobs"][0]["id"].as_u64().unwrap();
+    assert!(id > 1 << 50, "{id}");
+}
+
+/// Returns a cluster whose restore has failed for a table that had data, with the command that repeats it.
+fn with_failed_table(options: &str) -> (Cluster, String) {
+    let (cluster, restore) = (Cluster::start(1), format!("restore file --overwrite{options}"));
+    let user = &cluster.sandbox;
+    user.wait_for_output("kv put plan gold", "");
+    for line in [
+        "table create users --key id --unique email",
+        r#"table put users {"id":1,"email":"a"}"#,
+        "backup file",
+        "table delete users 1",
+        r#"table put users {"id":2,"email":"a"}"#,
+    ] {
+        user.expect_exit(0, line);
+    }
+    assert!(user.expect_exit(3, &restore).contains("it lacks tables/users"));
+    (cluster, restore)
+}
+
+#[test]
+fn the_repeat_of_a_failed_overwrite_keeps_later_writes_to_the_other_parts() {
+    for options in ["", " --paused"] {
+        let (cluster, restore) = with_failed_table(options);
+        for line in ["kv put plan platinum", "table delete users 2", &restore, "table get users 1"]
+        {
+            cluster.sandbox.expect_exit(0, line);
+        }
+        assert_eq!(cluster.sandbox.expect_exit(0, "kv get plan"), "platinum");
+    }
+}
+
+#[test]
+fn an_abandoned_restore_stays_paused() {
+    let (cluster, _) = with_failed_table(" --paused");
+    assert!(cluster.sandbox.expect_exit(0, "restore --abandon").contains("stays paused"));
+    cluster.sandbox.expect_exit(0, "restore --resume");
+}
+
+#[test]
+fn a_skipped_store_is_not_created_and_an_empty_one_is_no_data() {
+    let old = Cluster::start(1);
+    old.sandbox.wait_for_output("shards create carts --count 2", "");
+    old.sandbox.expect_exit(0, "kv put a 1 --store carts");
+    let new = with_backup_of(&old, "");
+    let user = &new.sandbox;
+    user.expect_exit(0, "restore file --skip shards/carts");
+    assert!(!user.expect_exit(0, "shards ls").contains("carts"));
+    user.expect_exit(0, "shards create carts --count 2");
+    user.expect_exit(0, "restore file --only shards/carts");
+    assert_eq!(user.expect_exit(0, "kv get a --store carts"), "1");
+}
+
+#[test]
+fn the_tables_alone_bring_no_store_of_keys() {
+    let old = with_data();
+    old.sandbox.expect_exit(0, "shards create carts --count 2");
+    old.sandbox.expect_exit(0, "kv put a 1 --store carts");
+    for (backup, restore) in [("--only tables", "restore file"), ("", "restore file --only tables")]
+    {
+        let new = with_backup_of(&old, backup);
+        new.sandbox.expect_exit(0, restore);
+        assert!(!new.sandbox.expect_exit(0, "shards ls").contains("carts"), "{restore}");
+    }
+}
+
+#[test]
+fn a_part_that_is_not_loaded_yet_is_refused_and_not_absent() {
+    let cluster = with_refused_scope();
+    for line in ["eventstore read --scope shop", "eventstore append Seen {} --scope shop"] {
+        assert!(cluster.sandbox.expect_exit(1, line).contains("has not ended"), "{line}");
+    }
+}
+
+#[test]
+fn events_and_jobs_in_postgres_are_backed_up_whole_and_restored_into_another_database() {
+    if !TestPostgres::is_available() {
+        return;
+    }
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let server = runtime.block_on(TestPostgres::start());
+    let start = |database| {
+        let mut sandbox = Sandbox::new();
+        let file = sandbox.path("url").display().to_string();
+        fs::write(&file, runtime.block_on(server.create_database(database))).unwrap();
+        let names = ["PURLIN_EVENTS__POSTGRES_URL_FILE", "PURLIN_WORK__POSTGRES_URL_FILE"];
+        sandbox.env.extend(names.map(|name| (name, file.clone())));
+        Cluster::start_with(sandbox, 1, &[])
+    };
+    let (old, new) = (start("first"), start("second"));
+    for line in ["eventstore append Noted 1", "jobs enqueue mail"] {
+        old.sandbox.wait_for_output(line, "");
+    }
+    let file = new.sandbox.path("file");
+    assert!(
+        old.sandbox
+            .expect_exit(0, &format!("backup {}", file.display()))
+            .contains("1 job, 1 event")
+    );
+    new.sandbox.wait_for_output("jobs ls", "");
+    new.sandbox.expect_exit(0, "restore file");
+    let appended = new.sandbox.json("eventstore append Noted 2");
+    assert!(appended["last"].as_u64() > Some(1_000_000), "{appended}");
 }

@@ -327,7 +327,10 @@ impl Cluster {
 
     /// The end of every node's log, for the failure message.
     pub(crate) fn logs(&self) -> String {
-        format!("output of up:\n{}\n{}", self.printed(), node_logs(&self.dir()))
+        // A long report is cut, so the reasons of exits come first.
+        let logs = node_logs(&self.dir());
+        let exits = Vec::from_iter(logs.lines().filter(|it| it.starts_with("purlin: "))).join("\n");
+        format!("{exits}\noutput of up:\n{}\n{logs}", self.printed())
     }
 
     /// Builds a command that contacts `node`. `--node` comes first, so arguments after `--` stay

@@ -4,7 +4,7 @@ use std::fs;
 
 use nix::sys::signal::Signal;
 
-use crate::support::{Cluster, Sandbox, TIMEOUT, has_exited, wait_until};
+use crate::support::{Cluster, Sandbox, TIMEOUT, free_ports, has_exited, wait_until};
 
 const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../purlin-work-external/work.toml");
 
@@ -98,6 +98,49 @@ fn a_trigger_enqueues_each_stored_event_once_and_in_order() {
     }
     let notes = || fs::read_to_string(user.path("notes")).ok().filter(|it| it.ends_with("3\n"));
     assert_eq!(wait_until("both jobs run", TIMEOUT, notes), "1\n3\n");
+}
+
+#[test]
+fn a_step_that_crashes_is_undone_unless_its_status_says_not_done() {
+    let workflow = |name: &str, status: u8, keys: &str| {
+        let undo = format!("undo = {{by_key = true, command = ['touch', '{name}']}}");
+        format!(
+            "workflows.{name}.steps = [{{name = 's', tries = 1, command = ['sh', '-c', 'exit {status}'], {undo}{keys}}}]\n"
+        )
+    };
+    let all = [
+        ("crashed", 1, "", true),
+        ("busy", 75, "", false),
+        ("declared", 1, ", not_done = [1]", false),
+    ];
+    let cluster = start(&all.map(|(name, status, keys, _)| workflow(name, status, keys)).concat());
+    for (name, _, _, is_undone) in all {
+        cluster.sandbox.wait_for_output(&format!("workflows start {name}"), "");
+        cluster.sandbox.wait_for_output("workflows ls --state discarded", name);
+        assert_eq!(cluster.sandbox.path(name).exists(), is_undone, "{name}");
+    }
+}
+
+#[test]
+fn an_unreachable_server_uses_no_try_until_the_deadline_of_its_step() {
+    let step = format!("name = 's', tries = 1, url = 'http://127.0.0.1:{}/'", free_ports(1).0);
+    let cluster = start(&format!(
+        "workflows.patient.steps = [{{{step}}}]\nworkflows.hasty.steps = [{{{step}, unreachable_within = '2s'}}]"
+    ));
+    let user = &cluster.sandbox;
+    ["patient", "hasty"]
+        .into_iter()
+        .for_each(|it| user.wait_for_output(&format!("workflows start {it}"), ""));
+    user.wait_for_output("workflows ls --state discarded", "hasty");
+    assert!(!user.expect_exit(0, "workflows ls --state discarded").contains("patient"));
+}
+
+#[test]
+fn a_tick_that_is_a_duplicate_of_a_unique_job_is_shown() {
+    let cluster = start(
+        "jobs.j = {command = ['true'], unique = []}\ncron.c = {schedule = '* * * * * *', job = 'j'}",
+    );
+    cluster.sandbox.wait_for_output("cron ls", "1 (unique: the last tick was its duplicate)");
 }
 
 /// Starts one node with `text` as its work file, saved as Windows editors do.

@@ -30,7 +30,8 @@ use super::{
     Inner, SERVICE,
     caller::Caller,
     count,
-    wire::{DENIED, Failure, Message, RETURN_EVERY},
+    shapes::read_description,
+    wire::{DENIED, DESCRIPTION, Failure, Message, RETURN_EVERY, is_described},
 };
 
 /// The state of one incoming connection: its return path and the processes it sends to.
@@ -41,6 +42,8 @@ pub(crate) struct Route {
     unanswered: Arc<AtomicUsize>,
     /// The spans of unanswered calls. Created with the first span, so untraced calls take no lock.
     spans: OnceLock<Mutex<BTreeMap<u64, CallSpan>>>,
+    /// The trailer in the last description.
+    trailer: Mutex<Option<Vec<u8>>>,
 }
 
 /// A cache of the processes that a connection recently sent to, which saves a lookup per message.
@@ -78,7 +81,9 @@ pub(crate) fn continue_run(remote: &Weak<Inner>, frame: &Incoming<'_>) -> bool {
         && route.path.connection() == frame.path().connection();
     match Message::read(frame.payload()) {
         Some(Message::Cast { process, kind, trace, body })
-            if is_same_sender && process == recipient.window.process =>
+            if is_same_sender
+                && process == recipient.window.process
+                && !is_described(frame.payload()) =>
         {
             let inbound = Inbound { trace, ..Inbound::default() };
             if let Err(error) = inner.deliver_to(route, recipient, kind, body, inbound) {
@@ -202,7 +207,21 @@ impl Route {
 impl Inner {
     /// Handles one frame, on the connection's reader task.
     pub(crate) fn receive(self: &Arc<Self>, frame: Incoming<'_>) {
-        let Some(message) = Message::read(frame.payload()) else {
+        let joined;
+        let payload = match frame.payload() {
+            description @ [DESCRIPTION, ..] => {
+                *self.route(frame.path()).trailer.lock() = read_description(description);
+                return;
+            }
+            first if is_described(first) => {
+                // Without its description, the message is malformed.
+                let trailer = self.route(frame.path()).trailer.lock().take();
+                joined = trailer.map_or_else(Vec::new, |trailer| [first, &trailer].concat());
+                &joined
+            }
+            whole => whole,
+        };
+        let Some(message) = Message::read(payload) else {
             count(&self.counts.malformed);
             tracing::debug!(peer = %frame.peer().node(), bytes = frame.payload().len(), "malformed process message");
             return;
@@ -321,6 +340,9 @@ impl Inner {
         count(&self.counts.casts_refused);
         if matches!(error, CallError::NoProcess(_)) {
             route.send_no_process(process);
+        } else if let CallError::Undecodable { .. } | CallError::UnknownMessage { .. } = error {
+            let text = format!("a cast from {} was dropped: {error}", route.path.node().name);
+            *self.unreadable_cast.lock() = Some((self.transport.clock().now(), text));
         }
         tracing::debug!(peer = %route.path.node(), %process, %error, "a cast was refused");
     }
@@ -344,6 +366,7 @@ impl Inner {
             recipients: Mutex::new(RecipientCache { evict_at: 64, ..RecipientCache::default() }),
             unanswered: Arc::clone(&self.unanswered),
             spans: OnceLock::new(),
+            trailer: Mutex::default(),
         });
         // Remove the routes of closed connections; `on_close` is not called for them again.
         routes.retain(|(_, route)| !route.path.is_closed());

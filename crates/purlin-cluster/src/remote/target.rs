@@ -22,12 +22,18 @@ use purlin_net::{
     },
 };
 use purlin_process::{
-    CallError, Callee, CastError, DownSink, ExitReason, MonitorId, Outbound, Pid, RemoteTarget,
-    ReplySlot, Unwatch,
+    CallError, Callee, CastError, DownSink, Encode, ExitReason, MonitorId, Outbound, Pid,
+    RemoteTarget, ReplySlot, Unwatch,
 };
 use tokio::sync::Notify;
 
-use super::{Inner, SERVICE, caller::Caller, count, wire::Message};
+use super::{
+    Inner, SERVICE,
+    caller::Caller,
+    count,
+    shapes::{Body, Form, Recent},
+    wire::Message,
+};
 
 /// The send state for one remote process, shared by all references to it.
 pub(crate) struct Target {
@@ -46,6 +52,8 @@ struct Window {
     outstanding: u32,
     /// Which bound was full at the last refusal; `None` for the window itself.
     full: Option<Bound>,
+    /// Valid only on `connection`.
+    recent: Recent,
 }
 
 impl fmt::Debug for Target {
@@ -64,7 +72,8 @@ impl Drop for Target {
 
 impl Target {
     pub(crate) fn new(remote: Weak<Inner>, pid: Pid) -> Self {
-        let window = Window { connection: None, outstanding: 0, full: None };
+        let window =
+            Window { connection: None, outstanding: 0, full: None, recent: Recent::default() };
         Self {
             remote,
             pid,
@@ -117,19 +126,24 @@ impl Target {
     }
 
     /// Returns the connection to send on. It is cached, because a lookup costs more than the send.
-    fn path(&self, remote: &Inner) -> Result<ReturnPath, CallError> {
+    fn path(&self, remote: &Inner, message: &dyn Encode) -> Result<(ReturnPath, Form), CallError> {
         let mut window = self.window.lock();
-        self.path_of(&mut window, remote)
+        self.path_of(&mut window, remote, message)
     }
 
-    fn path_of(&self, window: &mut Window, remote: &Inner) -> Result<ReturnPath, CallError> {
+    fn path_of(
+        &self,
+        window: &mut Window,
+        remote: &Inner,
+        message: &dyn Encode,
+    ) -> Result<(ReturnPath, Form), CallError> {
         let (peer, path) = match &window.connection {
             Some((peer, path)) => (peer, path.clone()),
             None => {
                 let peer = self.peer(remote)?;
                 let path = peer.path(ChannelId::RPC, self.key());
                 let path = path.map_err(|error| remote.unsent(error, &self.pid))?;
-                window.outstanding = 0;
+                (window.outstanding, window.recent) = (0, Recent::default());
                 let (peer, path) = window.connection.insert((peer, path));
                 (&*peer, path.clone())
             }
@@ -139,18 +153,19 @@ impl Target {
         if peer.is_released() {
             return Err(CallError::Unreachable(self.pid.node.clone()));
         }
-        Ok(path)
+        let form = window.recent.form(remote, peer, &path, message);
+        Ok((path, form))
     }
 
     /// Counts one cast against the window and returns the connection to send it on.
-    fn admit(&self, remote: &Inner) -> Result<ReturnPath, CallError> {
+    fn admit(&self, remote: &Inner, message: &dyn Encode) -> Result<(ReturnPath, Form), CallError> {
         let mut window = self.window.lock();
         if window.outstanding >= remote.limits.window {
             window.full = None;
             count(&remote.counts.window_full);
             return Err(CallError::Full(self.pid.node.clone()));
         }
-        let path = self.path_of(&mut window, remote)?;
+        let path = self.path_of(&mut window, remote, message)?;
         window.outstanding += 1;
         Ok(path)
     }
@@ -174,7 +189,9 @@ impl Target {
         within: Duration,
         slot: Arc<dyn ReplySlot>,
     ) -> Result<u64, SendFailure> {
-        let path = self.path(remote)?;
+        let (path, form) = self.path(remote, message.message)?;
+        let body = Body::prepare(remote, &path, form, message.message);
+        let body = body.map_err(|error| self.unsent(remote, &path, error))?;
         let span = CallSpan::caller(&self.pid.node, message.trace, &|| message.kind.to_string());
         let trace = span.context_or(message.trace.copied());
         let waiter = Waiter::Callback(Caller { slot, within });
@@ -188,8 +205,7 @@ impl Target {
                 trace,
                 body: &[],
             };
-            head.write(|part| payload.put(part));
-            payload.append(|buffer| message.message.encode(buffer));
+            payload.append(|buffer| body.write(&head, buffer));
         });
         let call = sent.map_err(|error| match error {
             rpc::CallError::NotSent(error) => self.unsent(remote, &path, error),
@@ -200,7 +216,7 @@ impl Target {
     }
 
     fn cast_once(&self, remote: &Inner, message: &Outbound<'_>) -> Result<(), SendFailure> {
-        let path = self.admit(remote)?;
+        let (path, form) = self.admit(remote, message.message)?;
         let head = Message::Cast {
             process: self.pid.process,
             kind: message.kind,
@@ -209,9 +225,10 @@ impl Target {
         };
         // Send without holding the window lock. A send can close a broken connection, which
         // notifies all its targets, including this one.
-        let sent = path.send(SERVICE, Urgency::Batch, |payload| {
-            head.write(|part| payload.put(part));
-            payload.append(|buffer| message.message.encode(buffer));
+        let sent = Body::prepare(remote, &path, form, message.message).and_then(|body| {
+            path.send(SERVICE, Urgency::Batch, |payload| {
+                payload.append(|buffer| body.write(&head, buffer))
+            })
         });
         if let Err(error) = sent {
             self.unadmit(&path, &error);

@@ -11,6 +11,7 @@
 //! demonitor | 8 | monitor (8)
 //! down      | 9 | monitor (8) | process (8) | reason
 //! gone      | 10 | process (8)                             for casts to a process that is not there
+//! description | 11 | signature | trailer                   of the next call or cast with the flag 2
 //! ```
 //!
 //! Numbers are little-endian; failures and reasons are encoded with postcard. Messages omit the
@@ -40,6 +41,10 @@ const MONITOR: u8 = 7;
 const DEMONITOR: u8 = 8;
 const DOWN: u8 = 9;
 const GONE: u8 = 10;
+/// Not a [`Message`], because that released enum cannot grow.
+pub(super) const DESCRIPTION: u8 = 11;
+/// The flag of a call or a cast whose body continues in the last description.
+pub(super) const DESCRIBED: u8 = 2;
 
 /// One message, borrowed from the bytes it came in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -124,6 +129,12 @@ pub enum Message<'a> {
         /// The process that does not exist.
         process: ProcessId,
     },
+}
+
+/// Whether `frame` is a call or a cast with the flag [`DESCRIBED`].
+#[inline]
+pub(super) fn is_described(frame: &[u8]) -> bool {
+    matches!(frame, [REQUEST | CAST, flags, ..] if flags & DESCRIBED != 0)
 }
 
 impl<'a> Message<'a> {

@@ -770,3 +770,123 @@ async fn waiting_calls_and_casts_keep_their_connection() {
     until("the connection closes", || open_channels(&one).is_empty()).await;
     assert_eq!(remote.add(2).await.unwrap(), [1, 2]);
 }
+
+// --- two releases of one server
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+enum Role {
+    Owner,
+    Guest,
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+enum NewRole {
+    Owner,
+    Admin,
+    Guest,
+}
+
+struct OldBank;
+
+#[server(crate = "::purlin_process", kind = "Bank")]
+impl OldBank {
+    #[init]
+    fn open() -> Self {
+        Self
+    }
+
+    #[call]
+    fn pay(&self, from: String, to: String, cents: u32) -> (Role, String) {
+        (Role::Guest, format!("{from}{to}{cents}"))
+    }
+
+    #[cast]
+    fn grant(&self, role: Role, level: u64) {
+        assert!(role != Role::Owner || level > 0);
+    }
+
+    #[call]
+    fn close(&self) -> u64 {
+        0
+    }
+
+    #[call]
+    fn log(&self) -> Vec<String> {
+        Vec::new()
+    }
+}
+
+struct NewBank(Vec<String>);
+
+#[server(crate = "::purlin_process", kind = "Bank")]
+impl NewBank {
+    #[init]
+    fn open() -> Self {
+        Self(Vec::new())
+    }
+
+    #[call]
+    fn pay(&self, cents: i64, to: String, from: String, memo: Option<String>) -> (NewRole, String) {
+        (NewRole::Guest, format!("{from} pays {cents} to {to} for {memo:?}"))
+    }
+
+    #[cast]
+    fn grant(&mut self, role: NewRole, level: u8) {
+        self.0.push(format!("{role:?} {level}"));
+    }
+
+    #[call]
+    fn close(&mut self) -> String {
+        self.0.push("closed".to_owned());
+        String::new()
+    }
+
+    #[call]
+    fn log(&self) -> Vec<String> {
+        self.0.clone()
+    }
+}
+
+/// Returns the old release's handle of the new release's server. The nodes have not exchanged a byte yet.
+async fn old_and_new() -> (Node, Node, OldBankHandle) {
+    let limits = RemoteLimits::default();
+    let (old, new) = (node("n1", 1, limits).await, node("n2", 1, limits).await);
+    let bank =
+        NewBankHandle::spawn_with(&new.processes, SpawnOptions::named("bank")).await.unwrap();
+    old.transport
+        .add_peer_on_demand(new.transport.node().clone(), new.transport.local_addr())
+        .unwrap();
+    let handle = OldBankHandle::from(old.remote.address::<OldBank>(bank.pid()));
+    (old, new, handle)
+}
+
+#[tokio::test]
+async fn a_call_and_its_reply_keep_their_meaning_between_two_releases() {
+    let (old, new, bank) = old_and_new().await;
+    // The first is sent before the handshake, and the later ones without a description.
+    for _ in 0..3 {
+        let paid = bank.pay("ada".into(), "bob".into(), 501).await;
+        assert_eq!(paid, Ok((Role::Guest, "ada pays 501 to bob for None".to_owned())));
+    }
+    assert_eq!((old.remote.stats().unchecked, new.remote.stats().malformed), (0, 0));
+}
+
+#[tokio::test]
+async fn a_call_whose_reply_the_caller_cannot_read_is_not_done() {
+    let (_old, _new, bank) = old_and_new().await;
+    let error = bank.close().await.unwrap_err();
+    assert_eq!(error.outcome(), Outcome::NotDone);
+    assert!(error.to_string().contains("Bank.close: the caller cannot read the reply"), "{error}");
+    assert_eq!(bank.log().await, Ok(Vec::new()));
+}
+
+#[tokio::test]
+async fn a_cast_that_would_change_is_dropped_and_reported() {
+    let (_old, new, bank) = old_and_new().await;
+    for level in [1, 300, 2] {
+        bank.grant(Role::Guest, level).await.unwrap();
+    }
+    assert_eq!(bank.log().await.unwrap(), ["Guest 1", "Guest 2"]);
+    let report = new.remote.unreadable_cast().unwrap();
+    assert!(report.contains("from n1") && report.contains(".level: invalid value"), "{report}");
+}

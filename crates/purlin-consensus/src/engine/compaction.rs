@@ -87,8 +87,12 @@ impl Engine {
 
     /// Purges unneeded entries, and triggers a snapshot if too many bytes were applied since the
     /// last one. Call it periodically while entries are being applied, and while it returns `true`.
-    /// That means that entries are kept for another member, which can go down without changing the log.
+    /// That means that entries are kept for another member, which can go down without changing the log,
+    /// or for a cut.
     pub(crate) async fn compact(&self) -> bool {
+        if self.0.applied.is_pinned() {
+            return true;
+        }
         if let Some(store) = self.rows() {
             return Box::pin(self.compact_rows(store)).await;
         }

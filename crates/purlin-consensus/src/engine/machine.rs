@@ -4,7 +4,7 @@ use std::{
     io,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -18,6 +18,7 @@ use openraft::{
 use parking_lot::{Mutex, RwLock};
 use purlin_core::{NodeName, watch};
 use purlin_rows::{Checkpoint, Fault, Rows};
+use purlin_store::hold::Hold;
 
 use super::{
     codec::{decode_meta, encode_meta, term_of},
@@ -73,6 +74,12 @@ pub(crate) struct AppliedState {
     /// The machine's kind and its cached status.
     cached_status: Mutex<(&'static str, Status)>,
     pub(super) digests: DigestProgress,
+    /// Its position is the last index of a batch.
+    pub(super) hold: Hold,
+    /// Each pin has a clone.
+    pub(super) pins: Arc<()>,
+    /// Set when a load has ended, which may have moved the group's clock forward.
+    pub(super) has_loaded: AtomicBool,
 }
 
 pub(crate) struct State {
@@ -169,6 +176,9 @@ impl AppliedState {
             issued: tokio::sync::Notify::new(),
             cached_status,
             digests: DigestProgress::default(),
+            hold: Hold::default(),
+            pins: Arc::default(),
+            has_loaded: AtomicBool::new(false),
         }))
     }
 
@@ -309,11 +319,13 @@ impl Machine {
 
     /// Applies `batch`, on a blocking thread if the machine is on disk.
     async fn apply_batch(&self, batch: Vec<EntryResponder<Types>>) -> Result<(), ApplyError> {
-        let Some(store) = &self.applied.rows else { return self.applied.apply_batch(batch) };
-        if batch.is_empty() {
-            return Ok(());
-        }
+        let Some(last) = batch.last().map(|(entry, _)| entry.log_id.index) else { return Ok(()) };
+        let Some(store) = &self.applied.rows else {
+            self.applied.hold.enter(last).await;
+            return self.applied.apply_batch(batch);
+        };
         store.wait_for_capacity().await.map_err(ApplyError::Rows)?;
+        self.applied.hold.enter(last).await;
         let applied = Arc::clone(&self.applied);
         let result = self.snapshots.offload(move || applied.apply_batch(batch)).await;
         result.map_err(|error| ApplyError::Rows(error.into()))?
@@ -365,6 +377,9 @@ impl AppliedState {
                         Ok(applied) => {
                             has_issued |= !applied.effects.is_empty();
                             state.has_ended |= applied.is_last;
+                            if hosted::load::is_reply(&applied.answer) {
+                                self.has_loaded.store(true, Ordering::Relaxed);
+                            }
                             applied.answer
                         }
                         Err(error) => {

@@ -19,6 +19,7 @@ use super::{
     low_priority::WAITERS_MAX,
     types::{CallbackResponder, Proposal, Types},
 };
+use crate::hosted::strict;
 
 /// A proposal that openraft has accepted. Dropping it abandons the answer, not the proposal.
 pub(crate) struct Proposed {
@@ -85,13 +86,17 @@ impl Engine {
         if self.overdue().is_some() {
             return Err(ProposeError::Stopped);
         }
-        let checked = match self.rows() {
-            Some(store) => store.checker.check(request),
-            None => inner.applied.read_async().await.machine.check(request),
+        let check = |machine: &dyn crate::ErasedMachine| {
+            machine.check(request).map(|()| machine.is_strict())
         };
-        checked.map_err(ProposeError::Refused)?;
+        let is_strict = match self.rows() {
+            Some(store) => check(&*store.checker),
+            None => check(&*inner.applied.read_async().await.machine),
+        };
+        let marked =
+            is_strict.map_err(ProposeError::Refused)?.then(|| strict::marked(request)).flatten();
         let stamp = self.stamp(term);
-        let entry = stamp.entry(request);
+        let entry = stamp.entry(marked.as_deref().unwrap_or(request));
         let waiting = self.reserve(entry.len())?;
         let (done, answer) = oneshot::channel();
         let responder = CallbackResponder::new(move |result: ClientWriteResult<Types>| {

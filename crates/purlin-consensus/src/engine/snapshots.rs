@@ -172,6 +172,15 @@ impl Snapshots {
             *self.current_meta.lock() = Some(read.meta.clone());
             return Ok(Some(read));
         }
+        let stored = self.stored().await?;
+        if let Some(stored) = &stored {
+            *self.current_meta.lock() = Some(stored.meta.clone());
+        }
+        Ok(stored)
+    }
+
+    /// As [`Snapshots::newest`], but always from the file, and without noting what it has read.
+    pub(super) async fn stored(&self) -> io::Result<Option<StoredSnapshot>> {
         let mut read = self.run(disk::read).await?;
         if read.is_none() {
             // `keep` may be between its two renames. A missing snapshot would stop a leader's group.
@@ -186,7 +195,6 @@ impl Snapshots {
             );
             io::Error::new(io::ErrorKind::InvalidData, text)
         })?;
-        *self.current_meta.lock() = Some(stored.meta.clone());
         Ok(Some(stored))
     }
 

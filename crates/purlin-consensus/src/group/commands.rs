@@ -427,7 +427,7 @@ impl GroupState {
     }
 
     /// Submits a command in this node's session, so that retries apply it only once.
-    pub(super) async fn submit_once(
+    pub(crate) async fn submit_once(
         &self,
         recovery: u64,
         build: impl Fn(Option<Slot>) -> Bytes,

@@ -519,6 +519,23 @@ fn a_command_of_a_later_version_is_refused_until_the_upgrade() {
 }
 
 #[test]
+fn a_member_stops_at_a_marked_command_of_which_it_would_lose_a_part() {
+    // `Add(5)` with a second field, and a variant that `TestCommand` lacks.
+    for body in [encoded(&(0, (5, true))), encoded(&(99, [0_u8; 0]))] {
+        let (mut member, request) =
+            (Member::new(), Request::Command { slot: None, since: 1, body });
+        assert!(member.hosted.check(&request.encode()).is_err());
+        let stamp = Stamp { term: 1, time: LogTime::ZERO, wall: WallTime::from_millis(0) };
+        let entry = stamp.entry(&strict::marked(&request.encode()).unwrap());
+        let applied = member.hosted.apply(Position { group: 7, index: 1, term: 1 }, &entry);
+        assert!(matches!(applied, Err(CannotApply::Command { index: 1, .. })));
+        assert_eq!(member.hosted.machine().sum, 0);
+        // The log of release 0.1.2 still opens.
+        member.put(&request);
+    }
+}
+
+#[test]
 fn a_member_refuses_to_apply_an_unsupported_upgrade() {
     let mut member = Member::new();
     member.act(&TestCommand::Add(3));
@@ -552,7 +569,18 @@ fn a_truncated_or_foreign_snapshot_leaves_the_state_unchanged() {
     let mut into = SnapshotWriter::new(&mut foreign);
     let (kind, halted) = ("garden".to_owned(), None);
     let (time, processes) = (LogTime::ZERO, None);
-    let head = Header { format: 1, kind, version: 1, time, wall_ms: 0, halted, processes };
+    let (loading, numbering) = (None, None);
+    let head = Header {
+        format: 1,
+        kind,
+        version: 1,
+        time,
+        wall_ms: 0,
+        halted,
+        processes,
+        loading,
+        numbering,
+    };
     into.record(&head).unwrap();
     let error = other.hosted.restore(&mut foreign.as_slice()).unwrap_err();
     assert_eq!(
@@ -666,4 +694,41 @@ proptest! {
         }
         prop_assert_eq!(one.hosted.digest(), two.hosted.digest());
     }
+}
+
+impl Member {
+    /// Returns a new group that has loaded the state of this one at `time`.
+    fn restored(&self, time: u64) -> Self {
+        let (mut snapshot, mut target) = (Vec::new(), Self { time, ..Self::new() });
+        self.hosted.snapshot(&mut snapshot).unwrap();
+        let mut cursor = Some(load::Cursor::Start);
+        while let Some((step, next)) = cursor.map(|it| it.read(&self.hosted, &snapshot)) {
+            target.put(&Request::Command { slot: None, since: load::LOAD, body: encoded(&step) });
+            cursor = next;
+        }
+        target
+    }
+
+    /// Returns the key of a new message, and the index and term that the machine has seen with it.
+    fn next_numbers(&mut self) -> [u64; 3] {
+        let send = Hosted::<Ledger>::request(&TestCommand::Send(String::new()), None);
+        let key = self.put_with_effects(&send).1[0].key;
+        let meta = self.hosted.meta(Position { group: 7, index: self.index, term: self.term });
+        [key.index, meta.index, meta.term]
+    }
+}
+
+#[test]
+fn a_restored_group_repeats_no_index_term_or_key_of_an_effect() {
+    let is_above = |new: [u64; 3], old: [u64; 3]| new.iter().zip(old).all(|(new, old)| *new > old);
+    let mut original = Member { index: 500, term: 9, ..Member::new() };
+    let (mut first, mut second) = (original.restored(10), original.restored(20));
+    assert!(is_above(first.next_numbers(), original.next_numbers()));
+    assert!(is_above(second.next_numbers(), first.next_numbers()));
+    assert_eq!(first.copy().next_numbers(), first.next_numbers());
+
+    // The clock of the next cluster is behind.
+    second.index += 1 << 40;
+    let last = second.next_numbers();
+    assert!(is_above(second.restored(0).next_numbers(), last));
 }

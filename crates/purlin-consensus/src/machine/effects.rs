@@ -157,7 +157,7 @@ pub enum Destination {
 /// A receiver can drop duplicates by tracking the greatest key it has handled per destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct EffectKey {
-    /// The log index of the command that issued the effect.
+    /// The [`Meta::index`](super::Meta::index) of the command that issued the effect.
     #[n(0)]
     pub index: u64,
     /// The effect's position among that command's effects, from 0.

@@ -95,6 +95,16 @@ pub trait Registrar: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Explains why this node sends no command to the application's `group` now.
+    fn command_refusal(&self, _group: &str) -> Option<String> {
+        None
+    }
+
+    /// Explains why this node writes none of the application's keys in `group` now.
+    fn key_refusal(&self, _group: &str) -> Option<String> {
+        None
+    }
+
     /// Whether `group` is a shard that no store has.
     fn is_unlisted_shard(&self, _group: &str) -> bool {
         false

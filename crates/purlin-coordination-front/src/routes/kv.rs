@@ -392,12 +392,11 @@ async fn watch(
 ) -> Result<Response, Problem> {
     let mut stream = context.open_main_stream()?;
     let from = params.number("from", &(0..=u64::MAX))?;
-    let resumed = last_event_id(&headers, "a revision", |id| id.parse().ok())?;
+    let resumed = last_event_id(&headers, "a revision", |id| id.parse().ok())?.or(from);
     let prefix = params.get("prefix").unwrap_or_default().to_owned();
     let kv = coordinator(context.host())?.kv();
-    let mut watch =
-        kv.watch(&prefix, resumed.or(from)).await.map_err(|error| kv_problem(&error))?;
-    // An id above the current revision comes from another founding of the cluster.
+    let mut watch = kv.watch(&prefix, resumed).await.map_err(|error| kv_problem(&error))?;
+    // A revision above the current one comes from another cluster. The watch would notice it only after `ready`.
     let may_be_foreign = |id| !kv.scan_stale("", None, 1).is_ok_and(|it| it.revision >= id);
     let current = match resumed.filter(|id| may_be_foreign(*id)) {
         Some(id) => kv.watch(&prefix, None).await.ok().filter(|it| it.revision() < id),

@@ -41,8 +41,25 @@ pub(super) fn routes() -> Module {
         .serve::<api::WatchKeys, _>(watch)
 }
 
+fn refusal(context: &Context, store: &str) -> Option<String> {
+    context.host().restoring().refusal(|pending| pending.has(&format!("shards/{store}")))
+}
+
+/// A restore of all stores may not have created them yet. A single store that has failed may need a change.
+fn check_not_restoring(context: &Context) -> Result<(), Problem> {
+    refusal(context, "").map_or(Ok(()), |why| Err(shard_problem(&ShardError::Unavailable(why))))
+}
+
 async fn list(State(context): State<Context>) -> Result<Json<StoreList>, Problem> {
-    stores(&context, None).await.map_err(|error| shard_problem(&error))
+    check_not_restoring(&context)?;
+    let mut list = stores(&context, None).await.map_err(|error| shard_problem(&error))?;
+    let is_closed = |it: &&mut StoreReport| {
+        it.state == "ready"
+            && it.kind == Kind::Keys.as_str()
+            && refusal(&context, &it.name).is_some()
+    };
+    list.stores.iter_mut().filter(is_closed).for_each(|it| "restoring".clone_into(&mut it.state));
+    Ok(list)
 }
 
 async fn stores(context: &Context, name: Option<&str>) -> Result<Json<StoreList>, ShardError> {
@@ -102,6 +119,7 @@ async fn create(
     Path(name): Path<String>,
     params: Params,
 ) -> Result<Json<StoreList>, Problem> {
+    check_not_restoring(&context)?;
     let (shards, count) =
         (context.host().service::<ShardsCapability>().shards(), required(&params, "count")?);
     let replicas = params.number("replicas", &(0..=usize::MAX))?;
@@ -132,6 +150,7 @@ async fn reshard(
     Path(name): Path<String>,
     params: Params,
 ) -> Result<Json<StoreList>, Problem> {
+    check_not_restoring(&context)?;
     let shards = context.host().service::<ShardsCapability>().shards();
     let result = match (
         params.number("count", &(0..=u32::MAX))?,
@@ -173,6 +192,7 @@ async fn remove(
     State(context): State<Context>,
     Path(name): Path<String>,
 ) -> Result<Json<StoreList>, Problem> {
+    check_not_restoring(&context)?;
     changed(
         &context,
         &name,

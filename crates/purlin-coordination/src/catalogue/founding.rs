@@ -52,9 +52,20 @@ fn requests<M: Machine>(commands: &[M::Command]) -> Vec<Bytes> {
 }
 
 /// The catalogue owns the Raft service, so a strong reference would be a cycle.
-pub(super) struct Hooks(pub(super) Weak<Inner>);
+pub(super) struct Hooks(pub(super) Weak<Inner>, pub(super) purlin_host::restoring::Restoring);
 
 impl Registrar for Hooks {
+    fn command_refusal(&self, group: &str) -> Option<String> {
+        self.1.refusal(|pending| {
+            let is_own = |inner| group != MAIN && Catalogue(inner).owner(group).is_none();
+            pending.has(&crate::backup::part_of(group)) && self.0.upgrade().is_some_and(is_own)
+        })
+    }
+
+    fn key_refusal(&self, group: &str) -> Option<String> {
+        self.1.refusal(|pending| group == MAIN && pending.has("keys"))
+    }
+
     fn record_founding(
         &self,
         group: &str,

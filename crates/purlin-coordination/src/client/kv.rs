@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use purlin_consensus::CommandError;
 
 use super::{
-    Coordinator, GetResult, Keeper, KvError, Listing, Watch, Written, lessor::ReleaseTarget,
-    unexpected_reply,
+    Coordinator, GetResult, Keeper, KvError, Listing, RequestError, Watch, Written, is_foreign,
+    lessor::ReleaseTarget, unexpected_reply,
 };
 use crate::machine::{Command, Coordination, Outcome, Query, QueryResult, Reply, Txn};
 
@@ -30,6 +31,11 @@ impl Kv {
         Self { coordinator }
     }
 
+    fn check_not_restoring(&self, key: &str) -> Result<(), RequestError> {
+        let refusal = self.coordinator.group.key_refusal().filter(|_| is_foreign(key));
+        refusal.map_or(Ok(()), |why| Err(CommandError::Restoring(why).into()))
+    }
+
     /// Reads `key` linearizably.
     ///
     /// # Errors
@@ -42,6 +48,7 @@ impl Kv {
     /// # Cancel safety
     /// Safe: it changes nothing.
     pub async fn get(&self, key: &str) -> Result<GetResult, KvError> {
+        self.check_not_restoring(key)?;
         match self.coordinator.query(&Query::Key { key: key.to_owned() }).await? {
             QueryResult::Key { entry, revision } => Ok(GetResult { entry, revision }),
             other => Err(self.coordinator.unexpected_result(&other).into()),
@@ -61,6 +68,7 @@ impl Kv {
     /// # Cancel safety
     /// Safe: it changes nothing.
     pub async fn get_leased(&self, key: &str) -> Result<GetResult, KvError> {
+        self.check_not_restoring(key)?;
         match self.coordinator.group.leased(|machine| read_key(machine, key)) {
             Ok(seen) => Ok(seen.into_inner()),
             Err(_) => self.get(key).await,
@@ -72,6 +80,7 @@ impl Kv {
     /// # Errors
     /// [`KvError::Ask`] if this node is not a member of the group.
     pub fn get_stale(&self, key: &str) -> Result<GetResult, KvError> {
+        self.check_not_restoring(key)?;
         Ok(self.coordinator.group.stale(|machine| read_key(machine, key))?.into_inner())
     }
 
@@ -183,6 +192,7 @@ impl Kv {
         after: Option<&str>,
         most: usize,
     ) -> Result<Listing, KvError> {
+        self.check_not_restoring(prefix)?;
         let (prefix, after) = (prefix.to_owned(), after.map(str::to_owned));
         match self.coordinator.query(&Query::Keys { prefix, after, most: most as u64 }).await? {
             QueryResult::Keys(page) => Ok(page),
@@ -200,6 +210,7 @@ impl Kv {
         after: Option<&str>,
         most: usize,
     ) -> Result<Listing, KvError> {
+        self.check_not_restoring(prefix)?;
         Ok(self.coordinator.group.stale(|machine| machine.scan(prefix, after, most))?.into_inner())
     }
 
@@ -210,6 +221,8 @@ impl Kv {
     /// [`KvError::Ask`].
     #[purlin_macros::compiled_once]
     pub async fn watch(&self, prefix: &str, after: Option<u64>) -> Result<Watch, KvError> {
+        let mut feed = self.feed(prefix);
+        feed.is_checked = after.is_none();
         let after = match after {
             Some(after) => after,
             None => match self.coordinator.query(&Query::Revision).await? {
@@ -217,7 +230,13 @@ impl Kv {
                 other => return Err(self.coordinator.unexpected_result(&other).into()),
             },
         };
-        Ok(Watch::new(self.coordinator.clone(), prefix, after))
+        Ok(Watch::new(feed, after))
+    }
+
+    /// Returns the [feed](purlin_services::feed) of the keys that begin with `prefix`.
+    #[must_use]
+    pub fn feed(&self, prefix: &str) -> super::KeyFeed {
+        super::KeyFeed::new(self.coordinator.clone(), prefix)
     }
 
     /// Grants a lease that is renewed until the returned handle is dropped. Use it for keys that

@@ -212,7 +212,13 @@ impl Claimants {
     }
 }
 
+/// The revision, the last fencing token, and the last number of each sequence.
+pub(crate) type Counters = (u64, u64, Vec<(String, u64)>);
+
 impl Coordination {
+    /// Asks for the [`Counters`]. No encoded [`Query`] begins with this byte.
+    pub(crate) const COUNTERS_QUERY: &[u8] = &[0xFE];
+
     /// Answers a query. Also returns whether the answer should wake a watcher.
     #[must_use]
     pub fn answer(&self, query: &Query) -> (QueryResult, bool) {
@@ -311,6 +317,11 @@ impl Coordination {
     pub(super) fn answer_encoded(&self, query: &[u8]) -> Option<QueryReply> {
         if let Some(answer) = self.answer_as_shard(query) {
             return Some(QueryReply { answer, is_news: true });
+        }
+        if query == Self::COUNTERS_QUERY {
+            let counters: Counters =
+                (self.revision(), self.last_token(), self.sequences().collect());
+            return Some(QueryReply { answer: encoded(&counters), is_news: true });
         }
         let query = decode_whole::<Query>(query).ok()?;
         let (answer, is_news) = self.answer(&query);

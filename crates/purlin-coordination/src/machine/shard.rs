@@ -242,7 +242,8 @@ impl Coordination {
         let (shard, export) = (self.shard?, Export::from_query(query));
         let is_wanted = export.as_ref().is_some_and(|it| it.if_retired == Some(true));
         let is_copied = is_wanted && shard.stage == Stage::Retired && !shard.is_lost();
-        if !self.is_readable() && !is_copied {
+        let is_filled = export.as_ref().is_some_and(|it| it.if_filling == Some(true));
+        if !(self.is_readable() || is_copied || (is_filled && shard.stage == Stage::Filling)) {
             return Some(UNREADABLE.to_vec());
         }
         Some(encoded(&self.export(export?)))

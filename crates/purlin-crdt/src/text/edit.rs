@@ -94,6 +94,19 @@ impl<R: Replica> TextStore<R> {
         if bytes > TEXT_BYTES_MAX {
             return Err(TextError::TooLong { bytes });
         }
+        self.placement(writer, at, text)
+    }
+
+    /// Validates an insert at the end, which may exceed [`TEXT_BYTES_MAX`] as a join may. For a restore.
+    ///
+    /// # Errors
+    /// [`TextError::TooManyBunches`].
+    #[doc(hidden)]
+    pub fn restored(&self, writer: &R, text: String) -> Result<Insertion<R>, TextError> {
+        self.placement(writer, self.sum().count, text)
+    }
+
+    fn placement(&self, writer: &R, at: usize, text: String) -> Result<Insertion<R>, TextError> {
         let left = at.checked_sub(1).and_then(|before| self.char_at(before));
         let right = self.char_at(at);
         let target = self.target(writer, left.as_ref(), right.as_ref());

@@ -3,13 +3,13 @@
 use axum::{
     Json,
     body::Body,
-    http::{HeaderMap, HeaderValue, header},
+    http::{HeaderMap, HeaderValue, StatusCode, header},
     response::{IntoResponse as _, Response},
 };
 use purlin_api::state::{self as api, RemovedReport, SpliceRequest, TextReport};
-use purlin_core::Advice;
-use purlin_handler::{JsonObject, Module, Problem, input::value, problem::absent};
-use purlin_replica::{Kind, StateError, TextError, WriteError};
+use purlin_core::{Advice, Fnv1a};
+use purlin_handler::{JsonObject, Module, Params, Problem, input::value, problem::absent};
+use purlin_replica::{Kind, Splice};
 
 use super::{Family, Target};
 
@@ -21,16 +21,47 @@ impl Family for Texts {
 }
 
 impl Target<Texts> {
-    fn chars(&self) -> u64 {
-        let cell = self.set().get(self.name.as_bytes());
-        cell.as_ref().and_then(|cell| cell.text()).map_or(0, |text| text.chars() as u64)
-    }
-
-    async fn changed(&self, done: Result<(), StateError>) -> Result<Json<TextReport>, Problem> {
+    /// Applies the splice that `edit` makes of the current text, if that has the version which the request names.
+    async fn edit(
+        &self,
+        (headers, params): (&HeaderMap, &Params),
+        edit: impl FnOnce(&str) -> Splice,
+    ) -> Result<Response, Problem> {
+        let if_match = headers.get(header::IF_MATCH).map(|it| it.to_str().unwrap_or_default());
+        let named = Vec::from_iter(params.get("if_version").into_iter().chain(if_match));
+        let mut mismatch = None;
+        let done = self.set().edit_text(self.name.clone(), |text| {
+            let current = version(text);
+            mismatch = Some(current).filter(|current| !named.iter().all(|it| names(it, current)));
+            mismatch.is_none().then(|| edit(text))
+        });
+        if let Some(current) = mismatch {
+            let detail = "the text has changed: read it again, and repeat the edit";
+            let problem =
+                Problem::new(StatusCode::CONFLICT, "version_mismatch", "Version mismatch", detail);
+            return Err(problem.with_version(Some(current)));
+        }
         // A retry would apply the edit twice.
-        self.written(done, &Advice::GiveUp).await?;
-        Ok(Json(TextReport { name: self.name.clone(), chars: self.chars() }))
+        let text = self.written(done, &Advice::GiveUp).await?;
+        let report = TextReport { name: self.name.clone(), chars: text.chars().count() as u64 };
+        Ok((version_headers(&text), Json(report)).into_response())
     }
+}
+
+/// An edit means the same in equal texts, so the version is a hash, and any node can compare it.
+fn version(text: &str) -> String {
+    format!("{:016x}", Fnv1a::hash(text.as_bytes()))
+}
+
+fn version_headers(text: &str) -> [(&'static str, String); 2] {
+    let version = version(text);
+    [("etag", format!("\"{version}\"")), ("purlin-version", version)]
+}
+
+/// Whether `tags` is `version`, or a list of entity tags that has it.
+fn names(tags: &str, version: &str) -> bool {
+    let bare = tags.split(',').map(|it| it.trim().trim_start_matches("W/").trim_matches('"'));
+    bare.into_iter().any(|it| it == "*" || it == version)
 }
 
 pub(super) fn routes() -> Module {
@@ -48,38 +79,37 @@ async fn text(target: Target<Texts>) -> Result<Response, Problem> {
     let chars = HeaderValue::from(text.chars());
     let kind = (header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
     let headers = [kind, (header::HeaderName::from_static("purlin-chars"), chars)];
-    Ok((headers, text.to_string()).into_response())
+    let text = text.to_string();
+    Ok((headers, version_headers(&text), text).into_response())
 }
 
 async fn put_text(
     target: Target<Texts>,
     headers: HeaderMap,
+    params: Params,
     body: Body,
-) -> Result<Json<TextReport>, Problem> {
+) -> Result<Response, Problem> {
     let body = value(&target.context, &headers, body).await?;
     let text = std::str::from_utf8(&body).map_err(|error| {
         Problem::bad_input("body", "(not text)", "UTF-8", format!("the body is not UTF-8: {error}"))
     })?;
-    target.changed(target.set().replace_text(target.name.clone(), text)).await
+    target.edit((&headers, &params), |before| Splice::between(before, text)).await
 }
 
-async fn splice(target: Target<Texts>, body: JsonObject) -> Result<Json<TextReport>, Problem> {
-    let request: SpliceRequest = body.read("{\"at\", \"delete\", \"insert\"}")?;
+async fn splice(
+    target: Target<Texts>,
+    headers: HeaderMap,
+    params: Params,
+    body: JsonObject,
+) -> Result<Response, Problem> {
+    let SpliceRequest { at, delete, insert } = body.read("{\"at\", \"delete\", \"insert\"}")?;
     let index = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
-    let (name, set) = (target.name.clone(), target.set());
-    let done = match request.at {
-        Some(at) => {
-            let end = index(at.saturating_add(request.delete));
-            set.splice_text(name, index(at)..end, &request.insert)
-        }
-        None if request.delete == 0 => set.append_text(name, &request.insert),
-        None => {
-            let chars = index(target.chars());
-            let at = chars.saturating_add(1);
-            Err(WriteError::from(TextError::OutOfRange { at, chars }).into())
-        }
+    let edit = |text: &str| Splice {
+        at: at.map_or_else(|| text.chars().count(), index),
+        delete: index(delete),
+        insert,
     };
-    target.changed(done).await
+    target.edit((&headers, &params), edit).await
 }
 
 async fn remove_text(target: Target<Texts>) -> Result<Json<RemovedReport>, Problem> {

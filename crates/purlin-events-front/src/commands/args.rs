@@ -195,6 +195,20 @@ Examples:
 
 `purlin eventstore projections` shows the progress. Needs the token.")]
     Rebuild(Named),
+    /// Stop delivering the events of a type whose handler was removed
+    #[command(after_help = "\
+Examples:
+  purlin eventstore retire shipping Returned
+
+A projection or process manager keeps the types of all its releases, so that a restart or a rollback skips no event.
+The events of a type that no running release handles wait, and block their lane. Needs the token.")]
+    Retire {
+        /// The projection or process manager
+        name: String,
+        /// The type of the events
+        #[arg(value_name = "TYPE")]
+        kind: String,
+    },
     /// Delete a subscription or projection with its dead letters
     #[command(after_help = "\
 Examples:

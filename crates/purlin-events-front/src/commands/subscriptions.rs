@@ -32,14 +32,18 @@ pub(super) async fn run(scope: Scope<'_>, command: &Command, output: &mut Output
         Command::Park(Named { name }) => (name, "park", None),
         Command::Seek { name, position } => (name, "seek", Some(*position)),
         Command::Rebuild(Named { name }) => (name, "rebuild", None),
+        Command::Retire { name, .. } => (name, "retire", None),
     };
-    let change = api::ChangeSubscription::new(scope.name, name, action).position(position);
+    let kind = if let Command::Retire { kind, .. } = command { Some(kind.clone()) } else { None };
+    let change =
+        api::ChangeSubscription::new(scope.name, name, action).position(position).r#type(kind);
     let done = scope.client.call(change, ()).await?;
     let line = match command {
         Command::Replay(_) => format!("replaying {}", count(done.changed, "dead letter")),
         Command::Discard(_) => format!("discarded {}", count(done.changed, "dead letter")),
         Command::Park(_) => format!("parked {}", count(done.changed, "event")),
         Command::Seek { position, .. } => format!("{name} continues after position {position}"),
+        Command::Retire { kind, .. } => format!("{name} no longer gets events of the type {kind}"),
         _ => format!("requested a rebuild of {name}"),
     };
     report(&done, &line, output)

@@ -5,9 +5,13 @@ use purlin_api::eventstore::{
     self as api, AppendCondition, AppendReport, AppendRequest, EventImport, EventInput,
     Expectation, ImportedEvents, NESTING_MAX,
 };
+use purlin_api::tables::TableAppend;
 use purlin_core::{TraceContext, WallTime};
-use purlin_events::{Expected, NewEvent, Query};
-use purlin_handler::{Module, Problem, build, trace_headers::TraceHeaders, verbatim::Body};
+use purlin_endpoint::Service;
+use purlin_events::{EventsCapability, Expected, NewEvent, Query, Scope};
+use purlin_handler::{
+    Caller, Context, Module, Problem, build, trace_headers::TraceHeaders, verbatim::Body,
+};
 
 use super::{
     ScopeRequest,
@@ -55,6 +59,28 @@ async fn append(
         version: Some(appended.version).filter(|version| *version > 0),
         stored: appended.stored as u64,
     })))
+}
+
+/// Checks the grants for the events of a transaction of tables, and converts them. For Purlin's own crates.
+///
+/// # Errors
+/// A grant is missing, or the scope or an event is invalid.
+pub fn prepare_append(
+    context: &Context,
+    caller: &Caller,
+    headers: &HeaderMap,
+    TableAppend { scope, events, .. }: &TableAppend,
+) -> Result<(Scope, Vec<NewEvent>), Problem> {
+    if events.is_empty() {
+        return Err(invalid("an append needs at least one event"));
+    }
+    for stream in events.iter().map(|event| event.stream.as_deref().unwrap_or_default()) {
+        caller.require(Service::Events, &format!("{scope}/{stream}"))?;
+    }
+    let trace = TraceHeaders::read(headers).parent;
+    let events = convert(events.clone(), |event| appended_event(event, trace))?;
+    let store = context.host().service::<EventsCapability>().store();
+    Ok((store.scope(scope).map_err(problem)?, events))
 }
 
 async fn import(

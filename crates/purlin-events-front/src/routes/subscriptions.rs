@@ -76,7 +76,10 @@ async fn put(
 ) -> Result<Json<EventSubscription>, Problem> {
     request.require_scope()?;
     let subscription = define(request.params.path("name")?, definition)?;
-    let consumer = Box::pin(request.create()?.subscribe(subscription)).await.map_err(problem)?;
+    let consumer =
+        Box::pin(request.create()?.subscribe_as(subscription, purlin_events::OtherTypes::Remove))
+            .await
+            .map_err(problem)?;
     Ok(Json(describe(Box::pin(consumer.status()).await.map_err(problem)?)))
 }
 
@@ -162,16 +165,25 @@ async fn dead_letters(request: ScopeRequest) -> Result<Json<ParkedEvents>, Probl
 
 async fn change(request: ScopeRequest) -> Result<Json<SubscriptionChange>, Problem> {
     let (action, position) = (request.params.path("action")?, request.number("position")?);
+    let kind = request.text("type");
+    if kind.is_some() != (action == "retire") {
+        return Err(invalid("retire needs the parameter type, and no other action takes it"));
+    }
     let changed = match (action.as_str(), position) {
+        ("retire", None) => {
+            Box::pin(consumer(&request).await?.retire(kind.unwrap_or_default())).await.map(|()| 1)
+        }
         ("replay", _) => Box::pin(consumer(&request).await?.replay(position)).await,
         ("discard", _) => Box::pin(consumer(&request).await?.discard(position)).await,
         ("park", None) => Box::pin(consumer(&request).await?.park()).await,
         ("seek", Some(to)) => Box::pin(consumer(&request).await?.seek(to)).await.map(|()| 1),
         ("rebuild", None) => Ok(rebuild(&request).await.map(|()| 1)?),
         ("seek", None) => return Err(invalid("seek needs the parameter position")),
-        ("park" | "rebuild", _) => return Err(invalid(format!("{action} takes no position"))),
+        ("park" | "rebuild" | "retire", _) => {
+            return Err(invalid(format!("{action} takes no position")));
+        }
         _ => {
-            let bound = "replay, discard, park, seek or rebuild";
+            let bound = "replay, discard, park, seek, rebuild or retire";
             let detail = format!("the action must be {bound}, not {action:.40?}");
             return Err(Problem::bad_input("action", &action, bound, detail));
         }

@@ -1,6 +1,10 @@
 //! Runs one command of an aggregate.
 
-use std::{fmt, time::Duration};
+use std::{
+    fmt,
+    panic::{AssertUnwindSafe, catch_unwind},
+    time::Duration,
+};
 
 use futures_util::future::{BoxFuture, join_all};
 
@@ -16,11 +20,18 @@ const TURN_WITHIN: Duration = Duration::from_secs(30);
 
 type Decide<A, E> = Box<dyn Fn(&A) -> Result<Vec<NewEvent>, E> + Send + Sync>;
 
+/// What the store knows of a command's key.
+enum Earlier {
+    Done(Done),
+    /// The id for the command's last event, if it has a key.
+    None(Option<String>),
+}
+
 /// A command for an aggregate. Await it.
 ///
 /// # Guarantees
 /// The command decides on the latest state: after a conflict with another node it runs again. Its events
-/// are stored together or not at all.
+/// are stored together or not at all. They are applied first, and not stored if that fails or panics.
 ///
 /// # Errors
 /// After an unknown outcome, repeat the command only with the same key for [`Dispatch::once`].
@@ -57,7 +68,7 @@ impl<A: Aggregate, E> Dispatch<A, E> {
     /// Makes the command safe to repeat: once a command with `key` has stored events in this stream,
     /// later ones store nothing and succeed. In a workflow, pass the key of the step.
     pub fn once(self, key: impl fmt::Display) -> Self {
-        Self { key: Some(format!("{}/{key}", self.handle.stream)), ..self }
+        Self { key: Some(key.to_string()), ..self }
     }
 
     /// Takes the causation and the correlation of the events from `cause`.
@@ -124,11 +135,13 @@ impl<A: Aggregate, E> Dispatch<A, E> {
         // A repetition must be recognised before it is refused, so it cannot begin with a stale state.
         let (mut may_be_stale, mut retries) = (is_cached && self.key.is_none(), 0);
         let (mut may_be_repetition, mut losses) = (self.key.is_some(), losses);
+        let mut id = None;
         loop {
             if !may_be_stale {
                 loaded.catch_up(scope, stream, u64::MAX).await?;
-                if let Some(done) = self.find_earlier().await? {
-                    return Ok(done);
+                match self.find_earlier().await? {
+                    Earlier::Done(done) => return Ok(done),
+                    Earlier::None(free) => id = free,
                 }
             }
             let recovery = scope.last_recovery();
@@ -139,7 +152,7 @@ impl<A: Aggregate, E> Dispatch<A, E> {
             // An append proves that the state was current. Any other result needs a read.
             let needs_read = std::mem::take(&mut may_be_stale);
             let events = match (self.decide)(&loaded.state) {
-                Ok(events) if !events.is_empty() => self.describe(events)?,
+                Ok(events) if !events.is_empty() => self.describe(events, id.as_ref())?,
                 _ if needs_read => continue,
                 Ok(_) => {
                     let (position, version) = (loaded.position, loaded.version);
@@ -147,13 +160,14 @@ impl<A: Aggregate, E> Dispatch<A, E> {
                 }
                 Err(refusal) => return Err(DecisionError::Refused(refusal)),
             };
-            match scope
-                .append_to(stream, loaded.version, events.clone())
-                .decided_after(recovery)
-                .await
-            {
+            let version = loaded.version;
+            let applied = match self.try_events(loaded, &events) {
+                Err(_) if needs_read => continue,
+                applied => applied?,
+            };
+            match scope.append_to(stream, version, events.clone()).decided_after(recovery).await {
                 Ok(appended) => {
-                    self.follow(loaded, &events, appended).await;
+                    self.follow(loaded, applied, &events, appended).await;
                     return Ok(appended.into());
                 }
                 // Another node has run the same command at the same time.
@@ -165,27 +179,43 @@ impl<A: Aggregate, E> Dispatch<A, E> {
         }
     }
 
-    /// Finds the result of an earlier command with the same key. Its last event has the key as its id.
-    async fn find_earlier(&self) -> Result<Option<Done>, EventError> {
-        let Some(key) = &self.key else { return Ok(None) };
-        let done = |it: Event| Done {
-            position: it.position(),
-            version: it.version(),
-            stored: 0,
-            is_seen: true,
+    /// Finds the result of an earlier command with the same key. The id of its last event has the stream and the key.
+    async fn find_earlier(&self) -> Result<Earlier, EventError> {
+        let (Handle { scope, stream, .. }, Some(key)) = (&self.handle, &self.key) else {
+            return Ok(Earlier::None(None));
         };
-        Ok(self.handle.scope.find(key).await?.map(done))
+        if key.is_empty() {
+            return Err(EventError::Invalid("the key of `once` is empty".to_owned()));
+        }
+        // Stored events have the first form. In it, `a` with `b/c` equals `a/b` with `c`.
+        for id in [format!("{stream}/{key}"), format!("{}/{stream}/{key}", stream.len())] {
+            match scope.find(&id).await? {
+                None => return Ok(Earlier::None(Some(id))),
+                Some(it) if it.stream() == Some(stream) => {
+                    let (position, version) = (it.position(), it.version());
+                    return Ok(Earlier::Done(Done { position, version, stored: 0, is_seen: true }));
+                }
+                Some(_) => {}
+            }
+        }
+        Err(EventError::Invalid(format!(
+            "events of other streams have the ids for the key {key:?}"
+        )))
     }
 
     /// Adds the options to `events`, and refuses a type that would make the stream unreadable.
-    fn describe(&self, events: Vec<NewEvent>) -> Result<Vec<NewEvent>, EventError> {
+    fn describe(
+        &self,
+        events: Vec<NewEvent>,
+        id: Option<&String>,
+    ) -> Result<Vec<NewEvent>, EventError> {
         let last = events.len() - 1;
         let describe = |(at, event): (usize, NewEvent)| {
             let kind = event.text(crate::event::body::Field::Kind).unwrap_or_default();
             if !A::TYPES.contains(&kind) {
                 return Err(EventError::UnknownType { kind: kind.to_owned(), reader: A::NAME });
             }
-            let event = self.key.iter().filter(|_| at == last).fold(event, NewEvent::id);
+            let event = id.into_iter().filter(|_| at == last).fold(event, NewEvent::id);
             let event = self.causation.iter().fold(event, NewEvent::causation);
             let event = self.correlation.iter().fold(event, NewEvent::correlation);
             Ok(self.metadata.iter().fold(event, NewEvent::metadata).stream(&self.handle.stream))
@@ -193,20 +223,71 @@ impl<A: Aggregate, E> Dispatch<A, E> {
         events.into_iter().enumerate().map(describe).collect()
     }
 
-    /// Applies the stored events to the state. The command is done, so a failure only drops the state.
-    async fn follow(&self, loaded: &mut Loaded<A>, events: &[NewEvent], appended: Appended) {
+    /// Applies `events` as if they had `position`.
+    fn apply(
+        &self,
+        loaded: &mut Loaded<A>,
+        events: &[NewEvent],
+        position: u64,
+    ) -> Result<(), EventError> {
         let Handle { scope, stream, .. } = &self.handle;
-        let mut apply = |event: &NewEvent| {
+        events.iter().try_for_each(|event| {
             let body = Body::parse(event.body()?).expect("it was just encoded");
             let stamp = Stamp { version: loaded.version + 1, at_ms: scope.now_ms(), nonce: 0 };
-            loaded
-                .apply(stream, &Event { position: appended.last, stamp, body, is_forgotten: false })
-        };
-        let applied = if A::READS_ONLY_DATA {
-            events.iter().take(appended.stored).try_for_each(&mut apply)
-        } else {
+            let event = Event { position, stamp, body, is_forgotten: false };
+            catch_unwind(AssertUnwindSafe(|| loaded.apply(stream, &event))).unwrap_or_else(
+                |panic| {
+                    let why = purlin_core::error::panic_message(&*panic).unwrap_or("no message");
+                    Err(EventError::Invalid(format!(
+                        "{} panics at the event {}: {why}",
+                        A::NAME,
+                        event.kind()
+                    )))
+                },
+            )
+        })
+    }
+
+    /// Checks that `events` can be applied, because a stored event that cannot would make the stream unreadable.
+    ///
+    /// A copy takes them, so that a conflict does not cost the state. If JSON gives no true copy, the state itself is
+    /// taken, and returned with the events applied.
+    fn try_events(
+        &self,
+        loaded: &mut Loaded<A>,
+        events: &[NewEvent],
+    ) -> Result<Option<Loaded<A>>, EventError> {
+        let position = loaded.position + 1;
+        if loaded.copy().is_some_and(|mut copy| self.apply(&mut copy, events, position).is_ok()) {
+            return Ok(None);
+        }
+        let mut taken = std::mem::take(loaded);
+        self.apply(&mut taken, events, position).map(|()| Some(taken))
+    }
+
+    /// Applies the stored events to the state. The command is done, so a failure only drops the state.
+    async fn follow(
+        &self,
+        loaded: &mut Loaded<A>,
+        taken: Option<Loaded<A>>,
+        events: &[NewEvent],
+        appended: Appended,
+    ) {
+        let Handle { scope, stream, .. } = &self.handle;
+        if appended.version == appended.stored as u64 {
+            scope.mark_aggregate(A::NAME).await;
+        }
+        let applied = match taken {
+            None if A::READS_ONLY_DATA => {
+                self.apply(loaded, &events[..appended.stored], appended.last)
+            }
+            Some(mut taken) if A::READS_ONLY_DATA && taken.version == appended.version => {
+                taken.position = appended.last;
+                *loaded = taken;
+                Ok(())
+            }
             // Only the store knows their positions, times and assigned ids.
-            Box::pin(loaded.catch_up(scope, stream, appended.version)).await.map(drop)
+            _ => Box::pin(loaded.catch_up(scope, stream, appended.version)).await.map(drop),
         };
         match applied {
             Ok(()) => Box::pin(loaded.snapshot_if_due(scope, stream)).await,

@@ -1,6 +1,7 @@
 //! Loads the state of an aggregate, and stores its snapshots.
 
 use bytes::Bytes;
+use purlin_host::shape::Signature;
 use serde::{Deserialize, Serialize};
 
 use super::Aggregate;
@@ -26,7 +27,7 @@ pub struct Loaded<A> {
     pub(super) is_personal: bool,
 }
 
-/// The record `a/STREAM`, in postcard.
+/// The record `a/STREAM`, in postcard. Since release 0.1.3, the fingerprint of the state's shape follows it.
 #[derive(Serialize, Deserialize)]
 struct Snapshot {
     snapshot_version: u32,
@@ -38,6 +39,15 @@ struct Snapshot {
 
 pub(crate) fn snapshot_key(stream: &str) -> String {
     format!("a/{stream}")
+}
+
+/// Returns the version of the last event in the snapshot `record`.
+pub(super) fn snapshot_covers(record: &[u8]) -> u64 {
+    postcard::from_bytes::<Snapshot>(record).map_or(0, |it| it.version)
+}
+
+fn fingerprint<A: Aggregate>() -> [u8; 8] {
+    Signature::of::<A, ()>().fingerprint().to_le_bytes()
 }
 
 pub(crate) fn to_json<A: Aggregate>(state: &A) -> Result<String, EventError> {
@@ -119,10 +129,11 @@ impl<A: Aggregate> Loaded<A> {
         is_truncated: bool,
     ) -> Result<(), EventError> {
         let record = scope.record(&snapshot_key(stream), Freshness::Monotonic).await?;
-        if let Some(Ok(Snapshot { snapshot_version, code, version, position, json })) =
-            record.map(|record| postcard::from_bytes(&record.value))
+        let is_same_shape = |rest: &[u8]| rest.is_empty() || rest == fingerprint::<A>();
+        if let Some(Ok((Snapshot { snapshot_version, code, version, position, json }, rest))) =
+            record.as_ref().map(|record| postcard::take_from_bytes(&record.value))
             && snapshot_version == A::SNAPSHOT_VERSION
-            && (code == A::CODE || is_truncated)
+            && ((code == A::CODE && is_same_shape(rest)) || is_truncated)
             && (self.version + 1..=until).contains(&version)
             && let Ok(state) = from_json(&json)
         {
@@ -147,13 +158,20 @@ impl<A: Aggregate> Loaded<A> {
                 position: self.position,
                 json,
             };
-            let value = Bytes::from(postcard::to_stdvec(&snapshot).expect("it is plain data"));
+            let value = postcard::to_stdvec(&(snapshot, fingerprint::<A>()));
+            let value = Bytes::from(value.expect("it is plain data"));
             let writes = vec![(snapshot_key(stream), Some(value))];
             scope.commit(&Commit { checks: Vec::new(), writes }).await
         };
         if let Err(error) = stored.await {
             tracing::warn!(scope = scope.name(), stream, %error, "cannot store a snapshot");
         }
+    }
+
+    /// Copies the state through JSON, which omits its skipped fields.
+    pub(super) fn copy(&self) -> Option<Self> {
+        let state = from_json(&to_json(&self.state).ok()?).ok()?;
+        Some(Self { state, ..*self })
     }
 
     pub(super) fn try_map<T>(

@@ -176,6 +176,10 @@ pub(crate) fn beyond_head(after: u64, head: u64) -> String {
     format!("the condition's position {after} is beyond the head {head}: read again from the start")
 }
 
+pub(crate) fn of_lost_event(after: u64) -> String {
+    format!("the condition's position {after} is that of a lost event: read again from the start")
+}
+
 /// Raises `reached` to `wanted`, or by one.
 fn advance(
     reached: &mut u64,

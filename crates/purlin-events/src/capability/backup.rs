@@ -1,14 +1,17 @@
 //! The event store's part of a backup. A page is a scope's name and a [`Piece`] in postcard: format 1.
 //!
-//! Checkpoints and snapshots are copied before the events, so none is ahead of them. Keys are copied
-//! afterwards, so each event has its key. Projections are omitted: a read model cannot be copied at
-//! one moment, and its code builds it again.
+//! The order of the pieces serves a backup without a cut: checkpoints and snapshots are not ahead of the
+//! events, and each event has its key. Projections are omitted, because their code builds them again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use futures_util::stream;
-use purlin_host::{BackupError, BackupPart, BoxFuture, BoxStream, Host, Page};
+use purlin_host::{
+    BackupError, BackupPart, BoxFuture, Host, Page, Pages,
+    contents::{Contents, Edit},
+    cut::{Pinning, Source},
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -20,7 +23,7 @@ use crate::{
     limits::EVENTS_MAX,
     machine::encode,
     scope::RECORDS_PER_PAGE,
-    skips::{self, Skips},
+    skips::{self, Saved},
     subjects,
     subscription::{DEAD_LETTERS, State},
 };
@@ -42,9 +45,96 @@ enum Piece {
     Origin(u64, String),
 }
 
+const PREFIX: &str = "events/";
+
+/// Returns the part that holds `scope`.
+pub(crate) fn part_of(scope: &str) -> String {
+    format!("{PREFIX}{scope}")
+}
+
+/// See [`ReadPage`](purlin_host::contents::ReadPage).
+pub fn read_page(page: Page, edit: &Edit, contents: &mut Contents) -> Result<Option<Page>, Page> {
+    let Some((scope, piece)) = decode(&page) else { return Err(page) };
+    let Some(part) = edit.target(&part_of(&scope)) else { return Ok(None) };
+    let tally = contents.of(&part);
+    match &piece {
+        Piece::Subscription(..) => tally.count("subscription", 1),
+        Piece::Events(events) => {
+            tally.count("event", events.len() as u64);
+            events.iter().for_each(|it| tally.digest((it.position, it.version, &it.body)));
+        }
+        Piece::Records(records) => {
+            records
+                .iter()
+                .filter(|it| it.0.starts_with(subjects::PREFIX))
+                .for_each(|it| tally.digest(it));
+        }
+        Piece::Head(_) | Piece::Emptied(_) | Piece::Origin(..) => {}
+    }
+    Ok(Some(match edit.new_name.as_deref().and_then(|it| it.strip_prefix(PREFIX)) {
+        Some(name) => Page::new(FORMAT, encode(&(name, piece))),
+        None => page,
+    }))
+}
+
+/// Checks that a restore can give a scope this name.
+pub fn check_new_name(name: &str) -> Result<(), String> {
+    crate::limits::check_name("scope", name).map_err(|error| error.to_string())
+}
+
+fn decode(page: &Page) -> Option<(String, Piece)> {
+    postcard::from_bytes(&page.bytes).ok().filter(|_| page.version == FORMAT)
+}
+
+/// The scopes that remain to be read, each with its steps.
+type Todo = VecDeque<(String, VecDeque<Step>)>;
+
+impl EventStore {
+    async fn plan(&self, source: &Source) -> Result<Todo, BackupError> {
+        let mut scopes = match &source.cut {
+            _ if !source.selection.may_have(PREFIX) => Vec::new(),
+            Some(cut) => Box::pin(self.scopes_at(cut)).await.map_err(BackupError::Unavailable)?,
+            None => {
+                let names = Box::pin(self.names()).await.map_err(convert)?.into_iter();
+                names.map(|name| (name.clone(), Ok(self.open(&name)))).collect()
+            }
+        };
+        scopes.retain(|(name, _)| source.selection.has(&part_of(name)));
+        let mut todo = Todo::new();
+        for (name, scope) in scopes {
+            match scope {
+                Ok(scope) => todo.push_back((name, [Step::Begin(scope)].into())),
+                Err(why) => source.omit([part_of(&name)], BackupError::Unavailable(why))?,
+            }
+        }
+        Ok(todo)
+    }
+}
+
+async fn next_page(todo: &mut Todo, source: &Source) -> Result<Option<Page>, BackupError> {
+    while let Some((name, steps)) = todo.front_mut() {
+        let Some(step) = steps.pop_front() else {
+            todo.pop_front();
+            continue;
+        };
+        match Box::pin(step.run(source.cut.is_some())).await {
+            Ok((next, piece)) => {
+                next.into_iter().rev().for_each(|step| steps.push_front(step));
+                if let Some((scope, piece)) = piece {
+                    return Ok(Some(Page::new(FORMAT, encode(&(scope.name(), piece)))));
+                }
+            }
+            Err(error) => {
+                steps.clear();
+                source.omit([part_of(name)], convert(error))?;
+            }
+        }
+    }
+    Ok(None)
+}
+
 /// What an export reads next.
 enum Step {
-    Scopes,
     Begin(Scope),
     Subscription(Scope, Box<State>),
     Records { scope: Scope, prefix: String, after: String },
@@ -59,14 +149,8 @@ impl Step {
     }
 
     /// Returns the steps that follow at once, and the piece that this step has read.
-    async fn run(
-        self,
-        store: &EventStore,
-    ) -> Result<(Vec<Self>, Option<(Scope, Piece)>), EventError> {
+    async fn run(self, is_cut: bool) -> Result<(Vec<Self>, Option<(Scope, Piece)>), EventError> {
         Ok(match self {
-            Self::Scopes => {
-                (store.scopes().await?.iter().map(|it| Self::Begin(store.open(it))).collect(), None)
-            }
             Self::Begin(scope) => {
                 let mut steps = Vec::new();
                 for state in State::all(&scope, Freshness::Latest).await? {
@@ -125,8 +209,9 @@ impl Step {
             }
             // It is a plain record, so that release 0.1.2 can still restore the backup.
             Self::Skips(scope) => {
-                let (ranges, mut commit) = (scope.skips().await?.ranges, Commit::default());
-                commit.put(skips::KEY.to_owned(), &Skips { ranges, ..Skips::default() });
+                let (head, mut commit) = (scope.info().await?.head, Commit::default());
+                let saved = scope.skips().await?.saved(head, scope.now_ms() * 1_000, is_cut);
+                commit.put(skips::KEY.to_owned(), &saved);
                 (Vec::new(), Some((scope, Piece::Records(commit.writes))))
             }
             Self::Streams { scope, after } => {
@@ -161,7 +246,8 @@ fn draft(event: &Event) -> Draft {
     }
 }
 
-async fn write(scope: &Scope, piece: Piece) -> Result<(), EventError> {
+/// `at_us` is the time of the restore.
+async fn write(scope: &Scope, piece: Piece, at_us: u64) -> Result<(), EventError> {
     let backend = scope.backend().await?;
     let import = AppendCommand { is_import: true, ..AppendCommand::default() };
     match piece {
@@ -171,7 +257,7 @@ async fn write(scope: &Scope, piece: Piece) -> Result<(), EventError> {
         }
         Piece::Origin(position, id) => match scope.event_at(position).await? {
             Some(stored) if stored.id() != id => Err(EventError::Invalid(format!(
-                "scope {} has other events than the backup: restore into a new cluster",
+                "scope {} has other events than the backup: restore it under another name with --as, or into a new cluster",
                 scope.name()
             ))),
             Some(_) => Ok(()),
@@ -179,8 +265,8 @@ async fn write(scope: &Scope, piece: Piece) -> Result<(), EventError> {
         },
         Piece::Records(writes) if writes.first().is_some_and(|it| it.0 == skips::KEY) => {
             let saved =
-                writes[0].1.as_ref().and_then(|it| serde_json::from_slice::<Skips>(it).ok());
-            backend.skip(scope.now_ms() * 1_000, saved.unwrap_or_default().ranges).await
+                writes[0].1.as_ref().and_then(|it| serde_json::from_slice::<Saved>(it).ok());
+            backend.skip(at_us, saved.unwrap_or_default()).await
         }
         Piece::Records(writes) => loop {
             if scope.commit(&keeping_keys(scope, writes.clone()).await?).await? {
@@ -260,27 +346,37 @@ fn convert(error: EventError) -> BackupError {
 }
 
 impl BackupPart for EventStore {
-    fn export<'a>(&'a self, _: &'a Host) -> BoxStream<'a, Result<Page, BackupError>> {
-        Box::pin(stream::try_unfold(VecDeque::from([Step::Scopes]), move |mut steps| async move {
-            while let Some(step) = steps.pop_front() {
-                let (next, piece) = Box::pin(step.run(self)).await.map_err(convert)?;
-                next.into_iter().rev().for_each(|step| steps.push_front(step));
-                if let Some((scope, piece)) = piece {
-                    return Ok(Some((Page::new(FORMAT, encode(&(scope.name(), piece))), steps)));
-                }
+    fn pin(&self) -> Pinning<'_> {
+        Box::pin(async {
+            #[cfg(feature = "postgres")]
+            if let crate::store::Source::Postgres(pool) = &self.0.source {
+                return Ok(vec![pool.database.pin(crate::postgres::SNAPSHOT).await]);
             }
-            Ok(None)
-        }))
+            Ok(Vec::new())
+        })
     }
 
-    fn restore<'a>(&'a self, _: &'a Host, page: Page) -> BoxFuture<'a, Result<(), BackupError>> {
-        Box::pin(async move {
-            let decoded = postcard::from_bytes::<(String, Piece)>(&page.bytes).ok();
-            let Some((name, piece)) = decoded.filter(|_| page.version == FORMAT) else {
-                let text =
-                    format!("a page of format {} is damaged or from a newer release", page.version);
-                return Err(BackupError::Refused(text));
+    fn is_data(&self, page: &Page) -> bool {
+        !matches!(decode(page), Some((_, Piece::Subscription(..) | Piece::Records(_))))
+    }
+
+    fn export<'a>(&'a self, _: &'a Host) -> Pages<'a> {
+        self.export_from(Source::live()).expect("this part reads any source")
+    }
+
+    fn export_from<'a>(&'a self, source: &'a Source) -> Option<Pages<'a>> {
+        Some(Box::pin(stream::try_unfold(None, move |todo| async move {
+            let mut todo = match todo {
+                Some(todo) => todo,
+                None => Box::pin(self.plan(source)).await?,
             };
+            Ok(next_page(&mut todo, source).await?.map(|page| (page, Some(todo))))
+        })))
+    }
+
+    fn restore<'a>(&'a self, host: &'a Host, page: Page) -> BoxFuture<'a, Result<(), BackupError>> {
+        Box::pin(async move {
+            let (name, piece) = decode(&page).ok_or_else(|| BackupError::unreadable(&page))?;
             let scope = self.scope(&name).map_err(convert)?;
             // The first page of a scope waits until its group has formed.
             for _ in 0..10 {
@@ -288,7 +384,10 @@ impl BackupPart for EventStore {
                     break;
                 }
             }
-            write(&scope, piece).await.map_err(convert)
+            let at_us = host.restoring().unfinished().map(|it| it.began_at).filter(|it| *it > 0);
+            write(&scope, piece, at_us.unwrap_or_else(|| scope.now_ms() * 1_000))
+                .await
+                .map_err(convert)
         })
     }
 }

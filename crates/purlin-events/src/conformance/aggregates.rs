@@ -11,10 +11,13 @@ pub(super) fn all(scope: &Scope) -> Vec<Case<'_>> {
         a_refused_command_stores_nothing,
         a_cached_state_equals_a_replay,
         a_snapshot_of_other_code_is_ignored,
+        a_snapshot_with_other_fields_is_ignored,
         an_event_that_would_not_decode_is_refused,
         a_command_decides_again_after_another_writer,
         a_command_with_a_key_runs_once,
+        the_keys_of_two_streams_do_not_collide,
         a_snapshot_replaces_the_events_before_it,
+        a_truncation_leaves_an_aggregate_what_it_needs,
         an_unknown_type_stops_an_aggregate,
         racing_decisions_keep_a_rule_across_streams,
         an_upcaster_converts_an_earlier_version,
@@ -121,6 +124,16 @@ async fn a_command_with_a_key_runs_once(scope: &Scope) -> Checked {
     Ok(())
 }
 
+async fn the_keys_of_two_streams_do_not_collide(scope: &Scope) -> Checked {
+    for stored in [1, 0] {
+        for (id, key) in [("acme/eu", "7"), ("acme", "eu/7")] {
+            assert_eq!(ShelfHandle::of(scope, id).stock(1).once(key).await?.stored, stored, "{id}");
+        }
+    }
+    assert!(ShelfHandle::of(scope, "acme").stock(1).once("").await.is_err());
+    Ok(())
+}
+
 async fn a_snapshot_replaces_the_events_before_it(scope: &Scope) -> Checked {
     let shelf = ShelfHandle::of(scope, "snapshot");
     shelf.stock(9).await?;
@@ -134,6 +147,20 @@ async fn a_snapshot_replaces_the_events_before_it(scope: &Scope) -> Checked {
     assert!(matches!(shelf.load_at(2).await, Err(EventError::Undecodable(_))));
     scope.delete(shelf.stream()).await?;
     assert!(shelf.load().await.is_err() && shelf.stock(1).await.is_err());
+    Ok(())
+}
+
+async fn a_truncation_leaves_an_aggregate_what_it_needs(scope: &Scope) -> Checked {
+    let shelf = ShelfHandle::of(scope, "cut-short");
+    for (count, covered) in [(2, 0), (3, 4)] {
+        for _ in 0..count {
+            shelf.stock(1).await?;
+        }
+        let refused = scope.truncate(shelf.stream(), covered + 2).await;
+        assert!(matches!(refused, Err(EventError::Invalid(_))), "{refused:?}");
+        assert_eq!(scope.truncate(shelf.stream(), covered + 1).await?, covered);
+    }
+    assert_eq!(shelf.load().await?.state.count, 5);
     Ok(())
 }
 
@@ -163,6 +190,34 @@ async fn a_snapshot_of_other_code_is_ignored(scope: &Scope) -> Checked {
     }
     let deliveries = DeliveriesHandle::of(scope, "changed");
     assert_eq!((deliveries.stream(), deliveries.load().await?.state.count), (shelf.stream(), 5));
+    Ok(())
+}
+
+/// A later release of a shelf, with the same code and another stored name for its field.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Renamed {
+    #[serde(default, rename = "stock")]
+    count: u32,
+}
+
+impl crate::Aggregate for Renamed {
+    const NAME: &'static str = Shelf::NAME;
+    const TYPES: &'static [&'static str] = Shelf::TYPES;
+    const SNAPSHOT_EVERY: Option<u64> = Shelf::SNAPSHOT_EVERY;
+    const CODE: u64 = Shelf::CODE;
+
+    fn apply(&mut self, event: &crate::Event) -> Result<(), EventError> {
+        self.count += event.decode::<Stocked>()?.count;
+        Ok(())
+    }
+}
+
+async fn a_snapshot_with_other_fields_is_ignored(scope: &Scope) -> Checked {
+    let shelf = ShelfHandle::of(scope, "renamed");
+    for _ in 0..5 {
+        shelf.stock(2).await?;
+    }
+    assert_eq!(scope.aggregate::<Renamed>("renamed").load().await?.state.count, 10);
     Ok(())
 }
 

@@ -15,7 +15,18 @@ pub struct NewEvent {
     data: Bytes,
     schema: u32,
     pub(crate) origin: Origin,
+    pub(crate) path: TypePath,
     error: Option<Box<EventError>>,
+}
+
+/// See [`EventType::PATH`]. It is not stored, so events that differ only in it are equal.
+#[derive(Debug, Clone, Copy, Default, Eq)]
+pub(crate) struct TypePath(pub(crate) Option<&'static str>);
+
+impl PartialEq for TypePath {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
 }
 
 /// What an imported event keeps from its source.
@@ -30,8 +41,8 @@ pub(crate) struct Origin {
 impl NewEvent {
     /// Creates an event of the type `kind`. The store keeps the bytes of `data`, which is usually JSON.
     pub fn new(kind: impl Into<String>, data: impl Into<Bytes>) -> Self {
-        let (texts, origin) = Default::default();
-        let event = Self { texts, data: data.into(), schema: 1, origin, error: None };
+        let (texts, origin, path) = Default::default();
+        let event = Self { texts, data: data.into(), schema: 1, origin, path, error: None };
         event.set("the type", Field::Kind, kind.into())
     }
 
@@ -48,6 +59,7 @@ impl NewEvent {
                 ),
             };
         let mut new = Self::new(E::NAME, data).schema(crate::typed::schema_of::<E>());
+        new.path = TypePath(E::PATH);
         new.error = error.map(|error| Box::new(EventError::Invalid(error))).or(new.error);
         let new = event.tags().iter().fold(new, Self::tag);
         event.subject().into_iter().fold(new, Self::subject)

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     Appended, Conflict, Event, Query, StreamInfo,
-    append::{AppendCommand, Facts, Plan, Planned, beyond_head},
+    append::{AppendCommand, Facts, Plan, Planned, beyond_head, of_lost_event},
     backend::{CUT_EVENTS_MAX, Cut, Listing, ReadRequest},
     event::{
         Stamp,
@@ -69,9 +69,7 @@ pub(super) fn append(
         if *after > reached {
             return Err(Rejection::Invalid(beyond_head(*after, reached)));
         } else if head::is_lost(rows, *after, reached) {
-            return Err(Rejection::Invalid(format!(
-                "the condition's position {after} is that of a lost event: read again from the start"
-            )));
+            return Err(Rejection::Invalid(of_lost_event(*after)));
         }
         check_condition(rows, query, *after)?;
     }

@@ -3,7 +3,9 @@ use std::ops::Bound::Unbounded;
 use purlin_core::Rng;
 
 use super::*;
-use crate::{Appended, Event, NewEvent, Query, append::Draft, replicated::decode_page};
+use crate::{
+    Appended, Event, NewEvent, Query, append::Draft, replicated::decode_page, skips::Saved,
+};
 
 fn append(rows: &mut Rows, events: &[NewEvent]) {
     let draft = |it: &NewEvent| Draft { body: it.body().unwrap(), ..Draft::default() };
@@ -146,7 +148,7 @@ fn format_1_is_written_unchanged() {
 
 #[test]
 fn a_scope_needs_version_2_only_after_a_raise() {
-    let (mut rows, commands) = (Rows::default(), raise(1, Ranges::new()));
+    let (mut rows, commands) = (Rows::default(), raise(1, &Saved::default()));
     append(&mut rows, &[NewEvent::new("Paid", "{}")]);
     assert!(!EventMachine::wants_upgrade(&rows));
     apply(&mut rows, &commands[0], 0, true);
@@ -157,7 +159,7 @@ fn a_scope_needs_version_2_only_after_a_raise() {
 #[test]
 fn after_a_raise_an_import_keeps_its_position_and_an_append_skips() {
     let (mut rows, event) = (Rows::default(), NewEvent::new("Paid", "{}"));
-    raise(1, Ranges::new()).iter().for_each(|it| drop(apply(&mut rows, it, 0, true)));
+    raise(1, &Saved::default()).iter().for_each(|it| drop(apply(&mut rows, it, 0, true)));
     let events = vec![Draft { body: event.body().unwrap(), position: Some(3), ..Draft::default() }];
     events::append(&mut rows, &AppendCommand { events, is_import: true, ..Default::default() }, 0)
         .unwrap();

@@ -7,7 +7,7 @@ use sqlx::{Executor as _, PgConnection, Row as _};
 use super::{Postgres, bigint, code, locks::Locks, pool::Session, sequences::behind};
 use crate::{
     Append, Appended, Conflict, EventError, Expected, StoreError,
-    append::{AppendCommand, Facts, Plan, Planned, beyond_head},
+    append::{AppendCommand, Facts, Plan, Planned, beyond_head, of_lost_event},
     event::{
         assigned_id,
         body::{Body, Field},
@@ -149,7 +149,7 @@ impl Postgres {
             FROM @purlin_formats WHERE id = $2";
         // The advertisement is one more lock.
         let locks = bigint(Locks::of_append(command, bodies).count() + 1);
-        let check = self.statement(CHECK).bind(&self.installation).bind(locks);
+        let check = self.statement(CHECK).bind(self.installation.lock().clone()).bind(locks);
         let rows = match session.rows(check).await {
             Err(error) if matches!(code(&error).as_str(), "42P01" | "3F000") => Vec::new(),
             rows => rows.map_err(not_stored)?,
@@ -187,7 +187,12 @@ impl Postgres {
         let now_ms = self.lock(session, locks).await?;
         let stored = self.stored(session, &command.ids(bodies)).await?;
         let streams = self.versions(session, command.streams(bodies)).await?;
-        let head = if is_alone { self.visible(session).await? } else { 0 };
+        let mut head = if is_alone { self.visible(session).await? } else { 0 };
+        // An import that brings no positions must skip too.
+        if is_alone && command.events.first().is_some_and(|it| it.position.is_none()) {
+            let Some(drawn) = self.draw(session, 1).await? else { return Ok(Err(behind().into())) };
+            head = head.max(self.stored_skips(session).await?.floor.min(drawn[0]));
+        }
         let mut planned = match command.plan(bodies, Facts { stored, streams, head, now_ms }) {
             Ok(Plan::Write(planned)) => planned,
             Ok(Plan::Repeated(appended)) if command.floor > 0 => {
@@ -196,11 +201,13 @@ impl Postgres {
             Ok(Plan::Repeated(appended)) => return Ok(Ok(appended)),
             Err(conflict) => return Ok(Err(conflict.into())),
         };
-        if let Some((_, after @ 1..)) = command.unless
-            && let head = self.visible(session).await?
-            && after > head
-        {
-            return Ok(Err(EventError::Invalid(beyond_head(after, head))));
+        if let Some((_, after @ 1..)) = command.unless {
+            let head = self.visible(session).await?;
+            if after > head {
+                return Ok(Err(EventError::Invalid(beyond_head(after, head))));
+            } else if self.is_lost(session, after, head).await? {
+                return Ok(Err(EventError::Invalid(of_lost_event(after))));
+            }
         }
         if let Some((query, after)) = &command.unless
             && let Some(position) = self.first_match(session, query, *after).await?

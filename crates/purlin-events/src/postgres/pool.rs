@@ -1,7 +1,7 @@
 //! The connections that all scopes of a node share.
 
 use parking_lot::Mutex;
-use purlin_backend::database::{Connection, Database, DatabaseUrl, TIMEOUT};
+use purlin_backend::database::{Connection, Database, DatabaseUrl, Snapshot, TIMEOUT, Timeline};
 use sqlx::{Executor as _, PgConnection, Row as _, postgres::PgRow};
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
@@ -17,7 +17,7 @@ const ISOLATION: &str = "READ COMMITTED";
 
 /// Connects on first use.
 pub(crate) struct Pool {
-    database: Database,
+    pub(crate) database: Database,
     idle: Mutex<Vec<Connection>>,
     connections: Semaphore,
     /// Writers of events may wait for a caller's transaction, so they must leave connections to readers.
@@ -49,6 +49,17 @@ impl Pool {
         })
     }
 
+    /// Returns a pool with one connection, which reads `snapshot`.
+    pub(crate) fn at(&self, snapshot: std::sync::Arc<Snapshot>) -> Self {
+        let (connections, writers) = (Semaphore::new(1), Semaphore::new(0));
+        Self {
+            database: self.database.at(Some(snapshot)),
+            idle: Mutex::default(),
+            connections,
+            writers,
+        }
+    }
+
     /// Lists the scopes. Creates no table.
     pub(crate) async fn scopes(&self) -> Result<Vec<String>, StoreError> {
         const IS_INSTALLED: &str = "SELECT to_regclass('purlin_event_scopes') IS NOT NULL";
@@ -70,6 +81,14 @@ impl Pool {
         let id = Box::pin(tx.connection.install("purlin_events", schema, format)).await?;
         self.idle.lock().push(tx.connection);
         Ok(id)
+    }
+
+    pub(super) async fn timeline(&self) -> Result<Timeline, StoreError> {
+        let mut tx = self.begin().await?;
+        tx.connection.run("ROLLBACK").await?;
+        let timeline = tx.connection.timeline().await?;
+        self.idle.lock().push(tx.connection);
+        Ok(timeline)
     }
 
     /// Runs one statement that writes nothing.

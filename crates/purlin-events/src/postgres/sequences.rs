@@ -17,10 +17,11 @@ impl Postgres {
 
     /// Makes later positions exceed `head`. The caller must hold the exclusive lock of the scope.
     pub(super) async fn raise(&self, session: &mut Session<'_>, head: u64) -> sqlx::Result<()> {
-        const RAISE: &str = "
-            WITH raised AS (UPDATE @purlin_event_scopes SET head_min = $3 WHERE name = $1 AND head_min < $3)
-            SELECT setval($2::regclass, $3) WHERE $3 > coalesce(pg_sequence_last_value($2::regclass), 0)";
-        session.rows(self.statement(RAISE).bind(&self.sequence).bind(bigint(head))).await.map(drop)
+        const RAISE: &str =
+            "UPDATE @purlin_event_scopes SET head_min = $2 WHERE name = $1 AND head_min < $2";
+        session.rows(self.statement(RAISE).bind(bigint(head))).await?;
+        self.fill_skips(session, head).await?;
+        self.raise_sequence(session, head).await
     }
 
     /// Repairs the sequences if `result` shows that one is behind. The write must then be repeated.
@@ -30,6 +31,12 @@ impl Postgres {
     ) -> Result<bool, StoreError> {
         if !matches!(result, Err(EventError::Store(error)) if *error == behind()) {
             return Ok(false);
+        }
+        if !Box::pin(self.enter_timeline()).await?.1 {
+            tracing::warn!(
+                scope = self.scope,
+                "raising the sequences, which are behind their tables"
+            );
         }
         Box::pin(self.repair_sequences()).await.map(|()| true)
     }
@@ -43,12 +50,13 @@ impl Postgres {
                 FROM {records}) AS stored
             WHERE top > coalesce(pg_sequence_last_value(sequence), 0)"
         );
-        tracing::warn!(scope = self.scope, "raising the sequences, which are behind their tables");
         let mut tx = self.pool.begin_writer().await?;
         let mut session = tx.session();
         self.lock(&mut session, Locks::of_scope()).await?;
         let head = self.visible(&mut session).await?;
         self.raise(&mut session, head).await?;
+        let floor = self.stored_skips(&mut session).await?.floor;
+        self.raise_sequence(&mut session, floor).await?;
         let lock = format!("LOCK TABLE {records} IN EXCLUSIVE MODE");
         session.rows(sqlx::query(AssertSqlSafe(lock))).await?;
         session.rows(sqlx::query(AssertSqlSafe(raise)).bind(records)).await?;

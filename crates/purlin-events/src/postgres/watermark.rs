@@ -8,9 +8,9 @@
 //!
 //! Time limits only end a wait. They never move the watermark.
 
-use std::{pin::pin, time::Duration};
+use std::{pin::pin, sync::atomic::Ordering, time::Duration};
 
-use purlin_backend::database::POLL_INTERVAL;
+use purlin_backend::database::{POLL_INTERVAL, Timeline};
 use purlin_core::backoff::Backoff;
 use sqlx::Row as _;
 use tokio::time::{Instant, sleep, timeout};
@@ -58,21 +58,23 @@ struct Watermark {
 
 impl Postgres {
     /// Advertises this writer, and then draws `count` positions, in ascending order. Returns `None`
-    /// if the sequence is behind the stored events.
+    /// if the sequence is behind the stored events, or the server may have failed over.
     pub(super) async fn draw(
         &self,
         session: &mut Session<'_>,
         count: usize,
     ) -> sqlx::Result<Option<Vec<u64>>> {
+        let (started_at, current) = (self.started_at.load(Ordering::Relaxed), Timeline::STARTED_AT);
         let draw = self.statement(&format!(
             "WITH advertised AS MATERIALIZED (SELECT pg_advisory_xact_lock_shared(
                 ({TAG} << 48) | coalesce(pg_sequence_last_value($2::regclass), 0)))
-            SELECT nextval($2::regclass), {VISIBLE} FROM advertised, generate_series(1, $3) ORDER BY 1"
+            SELECT nextval($2::regclass), {VISIBLE}, (SELECT {current})
+            FROM advertised, generate_series(1, $3) ORDER BY 1"
         ));
         let rows = session.rows(draw.bind(&self.sequence).bind(bigint(count))).await?;
         let position = |row| {
             let (drawn, visible) = (number(row, 0)?, number(row, 1)?);
-            Ok((drawn > visible).then_some(drawn))
+            Ok((drawn > visible && number(row, 2)? == started_at).then_some(drawn))
         };
         rows.iter().map(position).collect()
     }
@@ -156,6 +158,12 @@ impl Postgres {
         session: &mut Session<'_>,
         stream: Option<&str>,
     ) -> Result<Watermark, StoreError> {
+        if self.pool.database.is_pinned() {
+            // No event can appear in a snapshot.
+            let visible =
+                number(&session.row(self.statement(&format!("SELECT {VISIBLE}"))).await?, 0)?;
+            return Ok(Watermark { head: visible, visible, blocker: None });
+        }
         // A statement takes its snapshot before it runs, so it reads the locks after the positions.
         let measure = self.statement(&format!(
             "SELECT {VISIBLE}, coalesce(oldest.value, {open}), oldest.pid, pg_is_in_recovery(),

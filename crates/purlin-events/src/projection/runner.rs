@@ -44,6 +44,7 @@ pub(super) async fn start<P: Projection>(
     let definition = Subscription::new(P::NAME, Query::all().of_kinds(P::TYPES.iter().copied()));
     let definition = P::options(definition.on_failure(OnFailure::Retry).ack_within(ACK_WITHIN));
     definition.check()?;
+    P::TYPES.iter().zip(P::PATHS).for_each(|(name, path)| scope.expect_type(name, *path));
     if State::find(scope, P::NAME, Freshness::Latest).await?.is_some() {
         return Err(EventError::Invalid(format!("a subscription has the name {}", P::NAME)));
     }
@@ -137,10 +138,12 @@ impl<S: Sink> Runner<S> {
         let name = control::subscription(self.name, number);
         let mut definition = self.definition.clone();
         definition.name.clone_from(&name);
-        if State::define(&self.scope, definition, commit).await? {
+        if State::define(&self.scope, definition, commit, crate::OtherTypes::Keep).await? {
             let (sink, stop) =
                 (Arc::clone(&self.sink), self.scope.0.runtime.stopping.child_token());
-            let consuming = Consumer::new(&self.scope, name).consume(
+            let mut consumer = Consumer::new(&self.scope, name);
+            consumer.handled_types = self.definition.query.types().into();
+            let consuming = consumer.consume(
                 Arc::new(move |batch| {
                     let sink = Arc::clone(&sink);
                     Box::pin(async move { sink.handle(number, batch).await })

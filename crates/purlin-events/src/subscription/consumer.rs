@@ -10,7 +10,7 @@ use super::{
     lane::{Availability, Claim, Lane},
 };
 use crate::{
-    Event, EventError, HandlerError, Scope,
+    Event, EventError, HandlerError, OtherTypes, Scope,
     backend::{Commit, Freshness},
     limits::{DEAD_LETTERS_MAX, EVENTS_MAX, check_name, check_text},
     machine::TOKEN_FLOOR,
@@ -31,6 +31,8 @@ pub struct Consumer {
     progress: Arc<Mutex<Progress>>,
     /// The definition of [`Scope::subscribe`], with the position of that moment as its start.
     declared: Option<Arc<Subscription>>,
+    /// The types for which this node has code. Empty if its handler takes any event.
+    pub(crate) handled_types: Arc<[String]>,
 }
 
 /// What this consumer has learned and not stored.
@@ -53,7 +55,7 @@ struct Progress {
 #[derive(Debug)]
 #[must_use = "a batch is delivered again unless it is acknowledged"]
 pub struct Batch {
-    consumer: Consumer,
+    pub(super) consumer: Consumer,
     events: Vec<Event>,
     pub(crate) lane: usize,
     pub(crate) claim: Claim,
@@ -81,20 +83,34 @@ enum Pass {
 impl Scope {
     /// Creates a persistent subscription, or updates its definition. It keeps its position.
     ///
+    /// If the query lists types, the consumer takes no event of another type. Such an event waits for a release that
+    /// lists its type. So a query that the subscription has had before removes no type: see [`Consumer::retire`].
+    ///
     /// # Errors
     /// The definition is invalid, or the back end did not answer. It is safe to repeat.
-    #[purlin_macros::compiled_once]
     pub async fn subscribe(&self, subscription: Subscription) -> Result<Consumer, EventError> {
+        self.subscribe_as(subscription, OtherTypes::KeepIfFormer).await
+    }
+
+    /// As [`Scope::subscribe`]. For Purlin's own crates.
+    #[purlin_macros::compiled_once]
+    #[doc(hidden)]
+    pub async fn subscribe_as(
+        &self,
+        subscription: Subscription,
+        others: OtherTypes,
+    ) -> Result<Consumer, EventError> {
         check_name("subscription", &subscription.name)?;
         if self.control(&subscription.name, Freshness::Latest).await?.0.exists() {
             let name = &subscription.name;
             return Err(EventError::Invalid(format!("a projection has the name {name}")));
         }
         let consumer = Consumer::new(self, subscription.name.clone());
-        while !State::define(self, subscription.clone(), Commit::default()).await? {}
+        while !State::define(self, subscription.clone(), Commit::default(), others).await? {}
         let after =
             Some(State::load(self, &subscription.name, Freshness::Monotonic).await?.position());
         Ok(Consumer {
+            handled_types: subscription.query.types().into(),
             declared: Some(Arc::new(Subscription { after, ..subscription })),
             ..consumer
         })
@@ -125,6 +141,7 @@ impl Consumer {
             holder: scope.0.runtime.holder.clone(),
             progress,
             declared: None,
+            handled_types: Arc::default(),
         }
     }
 
@@ -202,8 +219,25 @@ impl Consumer {
         loop {
             let mut changed = pin!(self.scope.0.changed.notified());
             changed.as_mut().enable();
+            let restoring = &self.scope.0.runtime.restoring;
+            if restoring.holds(format_args!("events/{}", self.scope.name())) {
+                let part = crate::capability::backup::part_of(self.scope.name());
+                tokio::select! {
+                    biased;
+                    () = &mut end => return Ok(None),
+                    () = Box::pin(restoring.wait_for(&part, false)) => {}
+                }
+            }
             let (position, is_busy) = match Box::pin(self.pass()).await? {
-                Pass::Claimed(batch) => return Ok(Some(*batch)),
+                Pass::Claimed(batch) => match batch.events.iter().find(|it| !self.can_handle(it)) {
+                    None => return Ok(Some(*batch)),
+                    Some(event) => {
+                        let error = self.no_handler(event);
+                        // If this fails, the claim expires.
+                        drop(Box::pin(batch.fail_with(&error)).await);
+                        (None, true)
+                    }
+                },
                 Pass::Again => continue,
                 Pass::Idle { position, is_busy } => (position, is_busy),
             };
@@ -222,13 +256,27 @@ impl Consumer {
         }
     }
 
+    /// Another release has added the type, and one of its nodes will take the event.
+    fn no_handler(&self, event: &Event) -> HandlerError {
+        let (name, kind, scope) = (&self.name, event.kind(), self.scope.name());
+        HandlerError::temporary(format_args!(
+            "this release has no handler for {kind}: deploy one, or run `purlin eventstore retire {name} {kind} --scope {scope}`"
+        ))
+    }
+
+    fn can_handle(&self, event: &Event) -> bool {
+        self.handled_types.is_empty()
+            || event.is_forgotten()
+            || self.handled_types.iter().any(|it| it == event.kind())
+    }
+
     /// Creates the subscription again if the scope has lost it. It would otherwise look removed.
     async fn declare_again(&self) -> Result<(), EventError> {
         let (scope, losses) = (&self.scope, self.scope.losses());
         while let Some(declared) = self.declared.as_deref()
             && State::find(scope, &self.name, Freshness::Latest).await?.is_none()
         {
-            State::define(scope, declared.clone(), Commit::default()).await?;
+            State::define(scope, declared.clone(), Commit::default(), OtherTypes::Keep).await?;
         }
         *self.progress.lock() = Progress { losses, ..Progress::default() };
         Ok(())
@@ -274,7 +322,7 @@ impl Consumer {
     async fn claim(&self, state: &mut State, at: usize) -> Result<Pass, EventError> {
         let (definition, (lane, version)) = (&state.header.definition, &state.lanes[at]);
         let (version, handled, replay) = (*version, lane.handled, lane.replay.first().copied());
-        let (events, through) = match replay {
+        let (mut events, mut through) = match replay {
             Some(position) => {
                 (self.scope.event_at(position).await?.into_iter().collect(), position)
             }
@@ -291,6 +339,11 @@ impl Consumer {
                 (events, through)
             }
         };
+        // An event without code here waits alone, so that the earlier ones are handled.
+        if let Some(first) = events.iter().position(|it| !self.can_handle(it)) {
+            events.truncate(first.max(1));
+            through = events.last().map_or(through, Event::position);
+        }
         let (floor, floor_version) = self.progress.lock().floor;
         let (ack_within_ms, lane) = (definition.ack_within_ms, &mut state.lanes[at].0);
         lane.claim = events.first().map(|first| Claim {

@@ -189,6 +189,31 @@ impl Consumer {
         }
     }
 
+    /// Stops delivering the events of the type `kind`, also those that wait. A release that handles the type adds it again
+    /// when it starts.
+    ///
+    /// # Errors
+    /// [`EventError::Invalid`] if the query does not list the type, or lists no other.
+    #[purlin_macros::compiled_once]
+    pub async fn retire(&self, kind: &str) -> Result<(), EventError> {
+        loop {
+            let (mut state, mut commit) = (self.state().await?, Commit::default());
+            let query = &mut state.header.definition.query;
+            let types = query.types();
+            if types.iter().all(|it| it == kind) || types.iter().all(|it| it != kind) {
+                let name = &self.name;
+                return Err(EventError::Invalid(format!(
+                    "{name} selects {query}: only one of several listed types can be retired, not {kind:.80?}"
+                )));
+            }
+            *query = query.without(&[kind.to_owned()]);
+            state.write_all(&mut commit);
+            if self.scope.commit(&commit).await? {
+                return Ok(());
+            }
+        }
+    }
+
     /// Deletes the subscription with its dead letters, which stops its consumers. For a projection it
     /// deletes the read model in Purlin's storage too, and a node that runs it builds it again.
     ///

@@ -101,7 +101,8 @@ impl Consumer {
 }
 
 async fn handle(handler: Handler, batch: Batch) {
-    let handled = AssertUnwindSafe(async { handler(&batch).await }).catch_unwind();
+    let handled = async { handler(&batch).await };
+    let handled = AssertUnwindSafe(handled).catch_unwind();
     let error = match timeout(batch.ack_within, handled).await {
         Ok(Ok(Ok(()))) => return,
         Ok(Ok(Err(error))) => error,

@@ -1,5 +1,6 @@
 //! The records of one subscription: `s/NAME/` for its definition, and `s/NAME/NN` for each lane.
 
+use purlin_core::Fnv1a;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -7,13 +8,14 @@ use super::{
     lane::{Failure, Lane},
 };
 use crate::{
-    EventError, Scope,
+    EventError, Query, Scope,
     backend::{Commit, Freshness, Record},
     limits::{LANES_MAX, SUBSCRIPTIONS_MAX, check_size},
     scope::RECORDS_PER_PAGE,
 };
 
 const PREFIX: &str = "s/";
+const FORMER_MAX: usize = 16;
 /// The records `d/NAME/POSITION`.
 pub(crate) const DEAD_LETTERS: &str = "d/";
 
@@ -23,6 +25,20 @@ pub(crate) struct Header {
     pub(crate) dead_letters: u64,
     /// Added to the version of a lane's record to give a fencing token.
     pub(crate) token_base: u64,
+    /// The hashes of the last queries that were replaced. Code that declares one of them is an earlier release.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    former: Vec<u64>,
+}
+
+/// What a definition does with the stored types that its query lacks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OtherTypes {
+    /// An operator has changed the query.
+    Remove,
+    /// A newer release may have added them.
+    Keep,
+    /// Only a query that the subscription has not had before removes them.
+    KeepIfFormer,
 }
 
 /// A subscription at one moment, with the versions of its records.
@@ -35,6 +51,10 @@ pub(crate) struct State {
 
 pub(super) fn dead_letter_key(name: &str, position: u64) -> String {
     format!("{DEAD_LETTERS}{name}/{position:020}")
+}
+
+fn hash(query: &Query) -> u64 {
+    Fnv1a::hash(&serde_json::to_vec(query).expect("a query is plain data"))
 }
 
 impl State {
@@ -103,6 +123,7 @@ impl State {
         scope: &Scope,
         mut definition: Subscription,
         mut extra: Commit,
+        others: OtherTypes,
     ) -> Result<bool, EventError> {
         definition.check()?;
         let Some(mut state) = Self::find(scope, &definition.name, Freshness::Latest).await? else {
@@ -113,7 +134,7 @@ impl State {
             let lane = Lane::after(definition.after.unwrap_or(head).min(head));
             let lanes = vec![(lane, 0); definition.lanes as usize];
             let state = Self {
-                header: Header { definition, dead_letters: 0, token_base: 0 },
+                header: Header { definition, dead_letters: 0, token_base: 0, former: Vec::new() },
                 version: 0,
                 lanes,
             };
@@ -125,13 +146,22 @@ impl State {
             // Other lanes would apply events twice. A rebuild uses the new ones.
             (definition.lanes, definition.lane_tag) = (stored.lanes, stored.lane_tag.clone());
         }
+        let is_former = state.header.former.contains(&hash(&definition.query));
+        if others == OtherTypes::Keep || (others == OtherTypes::KeepIfFormer && is_former) {
+            definition.query.keep_types_of(&stored.query);
+            definition.check()?;
+        }
         if *stored == definition {
             return Ok(true);
         }
         extra.writes.clear();
+        let replaced = (stored.query != definition.query).then(|| hash(&stored.query));
         if (stored.lanes, &stored.lane_tag) != (definition.lanes, &definition.lane_tag) {
             state.divide(definition.lanes as usize, &mut extra);
         }
+        let former = &mut state.header.former;
+        former.extend(replaced.filter(|it| others != OtherTypes::Keep && !former.contains(it)));
+        former.drain(..former.len().saturating_sub(FORMER_MAX));
         state.header.definition = definition;
         state.write_all(&mut extra);
         scope.commit(&extra).await

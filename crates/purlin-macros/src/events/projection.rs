@@ -37,6 +37,7 @@ fn generate(block: &Block, errors: &mut Errors) -> TokenStream {
         impl #krate::Projection for #ty {
             const NAME: &'static str = #name;
             const TYPES: &'static [&'static str] = #types;
+            const PATHS: &'static [::core::option::Option<&'static str>] = &[#(<#events as #krate::EventType>::PATH),*];
             #(const VERSION: u32 = #version;)*
             type Tx = #transaction;
 

@@ -9,6 +9,9 @@ use crate::channel::{ChannelId, PartitionKey};
 
 /// A named operation with its request and reply types. Both sides must use the same types for the
 /// name.
+///
+/// [`Rpc`](super::Rpc) reads them by position, so another release can get another value without an error. Give a changed
+/// method a new name, and list its types in `deploy::check`. The calls of a `#[purlin::server]` are checked.
 pub struct Method<Q, R> {
     name: &'static str,
     id: MethodId,

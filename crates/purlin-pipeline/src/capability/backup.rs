@@ -1,16 +1,23 @@
 //! The ledgers' part of a backup. A page is a [`Piece`] in JSON: format 1.
 //!
-//! The tables' part has the ledgers too, but may read them later than the data of a sink. This part is read
-//! before all others, and replaces those rows. A restored ledger is therefore never ahead of its sinks. The
+//! The tables' part has the ledgers too. Without a cut it may read them later than the data of a sink. This part
+//! is read before all others, and replaces those rows. A restored ledger is therefore never ahead of its sinks. The
 //! first page is read once more after the tables, so it also names the pipelines that have started meanwhile.
 
+use std::sync::Arc;
+
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use purlin_host::{BackupError, BackupPart, BoxFuture, BoxStream, Host, Page};
+use purlin_host::{
+    BackupError, BackupPart, BoxFuture, BoxStream, Host, Page, Pages,
+    contents::{Contents, Edit},
+    cut::Source,
+};
 use serde::{Deserialize, Serialize};
 
 use super::PipelinesService;
-use crate::{Ledger, PipelineError, TableSource, error::Result, store::Store};
+use crate::{Ledger, PipelineError, TableSource, error::Result, store::Storage};
 
+pub(crate) const PART: &str = "pipelines";
 const FORMAT: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
@@ -22,14 +29,24 @@ enum Piece {
     Ledger { pipeline: String, ledger: Option<Box<(String, Ledger)>> },
 }
 
+/// See [`ReadPage`](purlin_host::contents::ReadPage). The part of the tables counts the pipelines.
+pub fn read_page(page: Page, edit: &Edit, contents: &mut Contents) -> Result<Option<Page>, Page> {
+    Ok(edit.target(PART).map(|part| contents.of(&part)).map(|_| page))
+}
+
 impl PipelinesService {
     /// Returns the first piece, and reads the others only when they are polled.
-    async fn pieces(&self) -> Result<BoxStream<'_, Result<Piece>>> {
-        let node = self.node();
-        let store = if node.data.is_some() { node.storage.find().await? } else { None };
+    async fn pieces(&self, source: &Source) -> Result<BoxStream<'_, Result<Piece>>> {
+        let (node, is_wanted) = (self.node(), source.selection.has(PART));
+        let storage = match source.cut {
+            Some(_) => Arc::new(node.storage.at(source)),
+            None => Arc::clone(&node.storage),
+        };
+        let store = if is_wanted && node.data.is_some() { storage.find().await? } else { None };
         let Some(store) = store else { return Ok(Box::pin(stream::empty())) };
         let pipelines = store.names().await?;
-        let ledgers = stream::iter(pipelines.clone()).then(move |name| ledgers(store, name));
+        let ledgers =
+            stream::iter(pipelines.clone()).then(move |name| ledgers(Arc::clone(&storage), name));
         let ledgers = ledgers.map_ok(|all| stream::iter(all).map(Ok)).try_flatten();
         let first = (!pipelines.is_empty()).then_some(Ok(Piece::Reset { pipelines }));
         Ok(Box::pin(stream::iter(first).chain(ledgers)))
@@ -55,7 +72,8 @@ impl PipelinesService {
     }
 }
 
-async fn ledgers(store: &Store, pipeline: String) -> Result<Vec<Piece>> {
+async fn ledgers(storage: Arc<Storage>, pipeline: String) -> Result<Vec<Piece>> {
+    let store = storage.create().await?;
     let source = store.pipeline(&pipeline).await?.unwrap_or_default().source;
     let piece = |(partition, ledger)| {
         TableSource::back_up_unread(&store.tables, &source, &ledger);
@@ -69,21 +87,20 @@ impl BackupPart for PipelinesService {
         true
     }
 
-    fn export<'a>(&'a self, _: &'a Host) -> BoxStream<'a, Result<Page, BackupError>> {
+    fn export<'a>(&'a self, _: &'a Host) -> Pages<'a> {
+        self.export_from(Source::live()).expect("this part reads any source")
+    }
+
+    fn export_from<'a>(&'a self, source: &'a Source) -> Option<Pages<'a>> {
         let page = |piece| Page::new(FORMAT, serde_json::to_vec(&piece).expect("it is JSON"));
-        let pieces: BoxFuture<'_, _> = Box::pin(self.pieces());
-        Box::pin(stream::once(pieces).try_flatten().map_ok(page).map_err(convert))
+        let pieces: BoxFuture<'_, _> = Box::pin(self.pieces(source));
+        Some(Box::pin(stream::once(pieces).try_flatten().map_ok(page).map_err(convert)))
     }
 
     fn restore<'a>(&'a self, _: &'a Host, page: Page) -> BoxFuture<'a, Result<(), BackupError>> {
         Box::pin(async move {
             let piece = serde_json::from_slice(&page.bytes).ok().filter(|_| page.version == FORMAT);
-            let piece = piece.ok_or_else(|| {
-                let version = page.version;
-                BackupError::Refused(format!(
-                    "a page of format {version} is damaged or from a newer release"
-                ))
-            })?;
+            let piece = piece.ok_or_else(|| BackupError::unreadable(&page))?;
             self.write(piece).await.map_err(convert)
         })
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::try_join_all;
+use purlin_core::event_types::{Labels, Linked, upcast};
 use purlin_events::{
     Conflict, EventError, EventsCapability, NewEvent, Scope,
     limits::{TAGS_MAX, TEXT_BYTES_MAX},
@@ -84,7 +85,14 @@ impl EventSink {
     }
 
     fn event(&self, message: &Message, id: Option<&String>) -> Result<NewEvent, Failure> {
-        let mut event = NewEvent::new(self.kind.of(message)?, message.payload().clone());
+        let kind = self.kind.of(message)?;
+        let (schema, (tags, subject)) = match message.event_schema(&kind) {
+            Some(schema) => (schema, message.event_labels()),
+            None => (1, first_labels(&kind, message.payload()).unwrap_or_default()),
+        };
+        let event = NewEvent::new(kind, message.payload().clone()).schema(schema);
+        let mut event =
+            subject.into_iter().fold(tags.iter().fold(event, NewEvent::tag), NewEvent::subject);
         if let Some(stream) = &self.stream {
             event = event.stream(stream.of(message)?);
         }
@@ -98,6 +106,8 @@ impl EventSink {
         let mut ids = BTreeSet::new();
         let identified = batch.iter().map(|it| (it, batch.idempotency_key(it).map(keys::stored)));
         let mut new: Vec<_> = identified.collect();
+        // Without its data, it would be an event that no reader can decode.
+        new.retain(|(message, _)| !message.is_forgotten_event());
         new.retain(|(_, id)| id.as_ref().is_none_or(|id| ids.insert(id.clone())));
         while !new.is_empty() {
             let events = new.iter().map(|(message, id)| self.event(message, id.as_ref()));
@@ -130,6 +140,12 @@ impl Sink for EventSink {
     fn write(&self, batch: Batch) -> BoxFuture<'_, Result<(), Failure>> {
         Box::pin(self.append(batch))
     }
+}
+
+/// Returns the tags and the subject of plain JSON of the first schema version, if it is an event type of this program.
+fn first_labels(kind: &str, json: &[u8]) -> Option<Labels> {
+    let event = Linked::named(kind)?;
+    (event.labels)(&upcast(event.upcasters, 1, json).ok()?).ok()
 }
 
 fn classify(error: EventError) -> Failure {

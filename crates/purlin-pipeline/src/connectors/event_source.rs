@@ -178,6 +178,7 @@ fn message(event: &Event) -> Message {
         ("event-causation", owned(event.causation())),
         ("event-correlation", owned(event.correlation())),
         ("event-metadata", owned(event.metadata())),
+        ("event-subject", owned(event.subject())),
         ("event-forgotten", owned(event.is_forgotten().then_some("true"))),
         ("traceparent", event.trace().map(|trace| trace.to_string())),
     ];

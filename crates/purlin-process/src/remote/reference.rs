@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use purlin_core::TraceContext;
 use serde::de::DeserializeOwned;
 
+use super::encode::Shaped;
 use crate::{
     CALL_WITHIN, CallError, CastError, DownSink, Encode, Handle, MessageKind, MonitorId, Monitored,
     Overload, Pid, RemoteMessage, Server, Unwatch, current_trace,
@@ -148,9 +149,11 @@ impl<S: Server> RemoteRef<S> {
     {
         let slot = Arc::new(Slot::<M::Reply>(Mutex::new(SlotState::Empty(None))));
         let trace = current_trace();
-        let outbound = Outbound { kind: M::KIND, message: &message, trace: trace.as_ref() };
-        let waiting = Arc::clone(&slot) as Arc<dyn ReplySlot>;
-        let request = self.target.call(outbound, within, waiting)?;
+        let request = self.target.call(
+            Outbound { kind: M::KIND, message: &Shaped::new(&message), trace: trace.as_ref() },
+            within,
+            Arc::clone(&slot) as Arc<dyn ReplySlot>,
+        )?;
         drop(message);
         let mut cancel = CancelOnDrop { target: &*self.target, request, armed: true };
         let result = poll_fn(|cx| slot.poll(cx)).await;
@@ -206,7 +209,11 @@ impl<S: Server> RemoteRef<S> {
         S: Handle<M>,
     {
         let trace = current_trace();
-        self.target.cast(Outbound { kind: M::KIND, message, trace: trace.as_ref() })
+        self.target.cast(Outbound {
+            kind: M::KIND,
+            message: &Shaped::new(message),
+            trace: trace.as_ref(),
+        })
     }
 }
 
@@ -259,7 +266,7 @@ impl<R> Slot<R> {
 impl<R: DeserializeOwned + Send> ReplySlot for Slot<R> {
     fn complete(&self, result: Result<&[u8], CallError>) {
         let result = result.and_then(|bytes| {
-            postcard::from_bytes(bytes)
+            crate::shape::read_reply(bytes)
                 .map_err(|error| CallError::ReplyUndecodable(error.to_string()))
         });
         let mut state = self.0.lock();

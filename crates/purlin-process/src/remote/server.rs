@@ -6,11 +6,13 @@ use purlin_core::Instant;
 use purlin_guard::{Completion, Permit, Refusal};
 use serde::{Serialize, de::DeserializeOwned};
 
+use super::encode::{Reply, signature};
 use crate::{
     CallError, Consumed, Context, DecodeError, Envelope, Handle, Inbound, Message, MessageKind,
     ReplyTo, Response, Server, Undelivered,
     guarded::method_completion,
     mailbox::envelope::{Body, HandlerFuture, QueuedMessage, no_deadline},
+    shape::{self, ReplyForm},
     system::System,
 };
 
@@ -93,14 +95,15 @@ impl Inbound {
     /// Decodes `payload` as a message of type `M` for a server of type `S`.
     ///
     /// # Errors
-    /// [`DecodeError::Undecodable`], when bytes are missing, left over or wrong.
+    /// [`DecodeError::Undecodable`], when bytes are missing, left over or wrong, or when the sender's types differ
+    /// so that the message or each reply would lose its meaning.
     pub fn decode<S, M>(mut self, payload: &[u8]) -> Result<Envelope<S>, Undelivered>
     where
         S: Handle<M>,
         M: RemoteMessage,
     {
-        match postcard::take_from_bytes::<M>(payload) {
-            Ok((message, [])) => {
+        match shape::read::<M>(payload, signature::<M>(), self.reply.is_some()) {
+            Ok((message, form)) => {
                 let bytes = message.bytes();
                 let (trace, deadline) = (self.trace.take().map(Box::new), self.deadline);
                 let queued: Box<dyn QueuedMessage<S>> = match self {
@@ -108,15 +111,12 @@ impl Inbound {
                     Self { reply: None, deadline: None, consumed, .. } => {
                         Box::new(ReceivedCast { message, consumed })
                     }
-                    inbound => Box::new(ReceivedMessage { message, inbound, permit: None }),
+                    inbound => Box::new(ReceivedMessage { message, inbound, permit: None, form }),
                 };
                 let deadline = deadline.unwrap_or_else(no_deadline);
                 Ok(Envelope { body: Body::Cast(queued), bytes, deadline, trace })
             }
-            Ok((_, rest)) => {
-                Err(self.undecodable(M::KIND, format!("{} bytes are left over", rest.len())))
-            }
-            Err(error) => Err(self.undecodable(M::KIND, error.to_string())),
+            Err(error) => Err(self.undecodable(M::KIND, format!("{}: {error}", M::NAME))),
         }
     }
 
@@ -163,6 +163,7 @@ struct ReceivedMessage<M> {
     message: M,
     inbound: Inbound,
     permit: Option<Box<Permit>>,
+    form: ReplyForm,
 }
 
 impl<S: Handle<M>, M: RemoteMessage> QueuedMessage<S> for ReceivedMessage<M> {
@@ -171,7 +172,8 @@ impl<S: Handle<M>, M: RemoteMessage> QueuedMessage<S> for ReceivedMessage<M> {
         server: &'a mut S,
         ctx: &'a mut Context<S>,
     ) -> Option<HandlerFuture<'a>> {
-        let Self { message, inbound: Inbound { reply, consumed, deadline, .. }, permit } = *self;
+        let Self { message, inbound: Inbound { reply, consumed, deadline, .. }, permit, form } =
+            *self;
         drop(consumed);
         let caller = RemoteCaller { permit, reply };
         let remaining = deadline.map_or(Duration::MAX, |deadline| deadline - ctx.now());
@@ -184,12 +186,12 @@ impl<S: Handle<M>, M: RemoteMessage> QueuedMessage<S> for ReceivedMessage<M> {
         match server.handle_now(message, ctx) {
             Ok(value) => {
                 let is_late = remaining < SYNC_HANDLER_MAX && is_late(ctx);
-                caller.answer(ctx, is_late, Response::Reply(&value));
+                caller.answer(ctx, is_late, Response::Reply(&Reply(&value, form)));
                 None
             }
             Err(message) => Some(Box::pin(async move {
                 let value = server.handle(message, ctx).await;
-                caller.answer(ctx, is_late(ctx), Response::Reply(&value));
+                caller.answer(ctx, is_late(ctx), Response::Reply(&Reply(&value, form)));
             })),
         }
     }

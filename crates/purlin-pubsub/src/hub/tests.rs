@@ -2,12 +2,14 @@ use std::{collections::VecDeque, num::NonZeroUsize, time::Duration};
 
 use futures_util::{StreamExt, future::BoxFuture};
 use purlin_core::{Incarnation, NodeName, SystemClock};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{receive::BatchCredit, *};
 use crate::{
     Closed, Delivery, Overflow, PubSub, Publication, PublishError, Published, SubscribeError,
     SubscribeOptions, Subscription,
     interest::InterestFrame,
+    message::HEADERS_MAX,
     peer::{PeerPort, SendFailure},
     wire,
 };
@@ -576,6 +578,78 @@ async fn a_typed_subscription_decodes_only_values_of_its_type() {
         ),
         "{error}"
     );
+}
+
+/// Returns what a subscriber of `R` gets for `publication`.
+async fn read_as<R: Serialize + DeserializeOwned>(publication: Publication) -> Result<R, String> {
+    let a = TestCluster::of(&["a"]).pubsub("a");
+    let mut subscription = a.topic("t").unwrap().typed::<R>().subscribe().unwrap();
+    a.publish("t", publication).unwrap();
+    subscription.recv().await.unwrap().map(|it| it.0).map_err(|it| it.to_string())
+}
+
+fn typed<T: Serialize + DeserializeOwned>(value: &T) -> Publication {
+    TestCluster::of(&["a"]).pubsub("a").topic("t").unwrap().typed().encode(value).unwrap()
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Transfer {
+    from: u8,
+    to: u8,
+    cents: u32,
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Reordered<N> {
+    to: u8,
+    from: u8,
+    cents: N,
+}
+
+const TRANSFER: Transfer = Transfer { from: 1, to: 2, cents: 501 };
+const REORDERED: Reordered<i64> = Reordered { to: 2, from: 1, cents: 501 };
+
+#[tokio::test]
+async fn a_typed_message_keeps_its_meaning_in_another_release_or_is_refused() {
+    assert_eq!(typed(&TRANSFER).payload(), &postcard::to_stdvec(&TRANSFER).unwrap());
+    assert_eq!(read_as(typed(&TRANSFER)).await, Ok(REORDERED));
+    assert_eq!(read_as(typed(&REORDERED)).await, Ok(TRANSFER));
+    let error = read_as::<Reordered<u8>>(typed(&TRANSFER)).await.unwrap_err();
+    assert!(error.contains("Reordered.cents"), "{error}");
+}
+
+#[tokio::test]
+async fn the_headers_of_a_program_do_not_displace_the_description_of_a_type() {
+    let full = (1..HEADERS_MAX).fold(typed(&TRANSFER), |it, at| it.header(&at.to_string(), "x"));
+    let other = typed(&REORDERED);
+    let copied =
+        other.headers().iter().fold(typed(&TRANSFER), |it, (name, value)| it.header(name, value));
+    for publication in [full, copied] {
+        assert_eq!(read_as(publication).await, Ok(REORDERED));
+    }
+}
+
+#[tokio::test]
+async fn a_type_whose_description_is_too_long_for_a_header_is_read_by_names() {
+    type Long<T> = (T, Option<[[[u8; 8]; 8]; 8]>, String);
+    for text in [String::new(), "x".repeat(9_000)] {
+        let publication = typed::<Long<Transfer>>(&(TRANSFER, None, text.clone()));
+        assert_eq!(publication.headers().len(), 1);
+        assert_eq!(read_as::<Long<_>>(publication).await, Ok((REORDERED, None, text)));
+    }
+}
+
+#[tokio::test]
+async fn a_skipped_field_of_a_typed_message_is_not_taken_for_the_next() {
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Line {
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        note: Option<u8>,
+        quantity: u8,
+        price: u8,
+    }
+    let line = Line { note: None, quantity: 1, price: 7 };
+    assert_eq!(read_as(typed(&line)).await, Ok(line));
 }
 
 #[tokio::test]

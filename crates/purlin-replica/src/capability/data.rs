@@ -48,6 +48,7 @@ impl Capability for DataCapability {
             ReplicaSets::start_following(host, config)
         };
         let crdt = start(ReplicaSets::durable(host, ReplicaConfig::new(replica::CRDT, "crdt")))?;
+        crdt.close_during_restores(host, "crdts");
         Ok(DataSets {
             crdt,
             ephemeral: start(ReplicaConfig::new(replica::EPHEMERAL, "ephemeral"))?,

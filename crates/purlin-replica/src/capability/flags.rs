@@ -36,6 +36,7 @@ impl Capability for FlagsCapability {
     async fn start(self, host: &Host, (): ()) -> Result<Flags, BoxError> {
         let config = ReplicaSets::durable(host, ReplicaConfig::new(replica::FLAGS, "flags"));
         let set = ReplicaSets::start_following(host, config)?;
+        set.close_during_restores(host, "flags");
         Ok(Flags::new(set, Arc::clone(host.clock()), host.id().name.clone()))
     }
 }

@@ -8,6 +8,8 @@
 //! keys crossed later, they would count as removed. It adds only the dots that it joins, and closes the
 //! gaps between them with dots that the sender has removed.
 
+mod saved;
+
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
 use bytes::Bytes;
@@ -16,6 +18,8 @@ use purlin_crdt::{CausalContext, DotLookup as _, DotStore as _, Dots, store::dot
 use serde::{Deserialize, Serialize};
 use tokio::sync::broadcast::{self, error::TryRecvError};
 
+#[doc(hidden)]
+pub use self::saved::{join_saved, save};
 use crate::{Cell, Change, Origin, ReplicaSet, digest::digest, slot::Slot};
 
 const BUCKETS: usize = 256;
@@ -39,6 +43,7 @@ struct Ask {
     keys: Vec<Bytes>,
 }
 
+/// Backups store this type.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Page {
     /// An empty cell stands for a key that the sender does not have.

@@ -35,10 +35,13 @@ pub enum StateError {
     /// The node is leaving or has left: the write would reach no other node. Write on another one.
     #[error("this node is leaving the cluster: write on another node")]
     Leaving,
+    /// A restore is replacing the set's values. Write again when it has ended.
+    #[error("{0}")]
+    Restoring(String),
 }
 
 purlin_core::outcomes!(StateError {
-    Write(WriteError::Overwritten { .. }) | Clock => NotDone, Retry;
+    Write(WriteError::Overwritten { .. }) | Clock | Restoring => NotDone, Retry;
     Leaving => NotDone, RetryElsewhere(None);
     Key | Name | Write | Full => NotDone, GiveUp;
 });

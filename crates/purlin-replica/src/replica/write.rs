@@ -13,6 +13,12 @@ use crate::{
 };
 
 impl ReplicaSet {
+    /// Makes the set refuse writes while `host` restores `part`.
+    #[doc(hidden)]
+    pub fn close_during_restores(&self, host: &purlin_host::Host, part: &'static str) {
+        self.inner.restoring.get_or_init(|| (host.restoring().clone(), part));
+    }
+
     /// Writes a register, which expires after `ttl` if one is given. Returns the version written.
     ///
     /// # Errors
@@ -175,6 +181,11 @@ impl ReplicaSet {
         change: impl FnOnce(&mut Store, Slot) -> Result<Option<M>, WriteError>,
     ) -> Result<bool, StateError> {
         let inner = &*self.inner;
+        if let Some((restoring, part)) = inner.restoring.get()
+            && let Some(why) = restoring.refusal(|pending| pending.has(part))
+        {
+            return Err(StateError::Restoring(why));
+        }
         let mut out = Vec::new();
         let mut sync = inner.sync.lock();
         if inner.shutdown.refuses.load(Ordering::Relaxed) {

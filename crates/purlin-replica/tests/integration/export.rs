@@ -69,3 +69,12 @@ async fn an_oversized_counter_leaves_the_key_unchanged() {
     assert!(a.set.import(&postcard::from_bytes(&bytes).unwrap()).is_err());
     assert_eq!(a.set.read("k").unwrap().count(), 1);
 }
+
+#[tokio::test]
+async fn a_text_that_a_join_has_grown_beyond_the_limit_is_imported() {
+    let (a, b, text) = (node("a", 1).await, node("b", 1).await, "é€".repeat(300_000));
+    let bytes = postcard::to_stdvec(&("k", vec![(0_u8, &text)])).unwrap();
+    assert!(a.set.import(&postcard::from_bytes(&bytes).unwrap()).unwrap());
+    connect_all(&[&a, &b]);
+    until("the text is replicated", || b.set.text(b"k") == text).await;
+}

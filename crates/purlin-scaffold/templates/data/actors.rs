@@ -3,6 +3,7 @@
 
 use purlin::{
     Node,
+    deploy::Shape,
     supervisor::{Kind, KindError, StartContext, Supervisor},
 };
 
@@ -61,6 +62,10 @@ impl Store {
 impl DataSet for Store {
     const NAME: &str = "__NAME__";
 
+    fn shapes() -> Vec<Shape> {
+        vec![Shape::server::<Entity>(), Shape::message::<<Entities as Kind>::State>("state")]
+    }
+
     async fn open(node: &Node) -> Result<Self> {
         let supervisor = node.supervisor(Self::NAME).map_err(Error::not_done)?;
         supervisor.register_kind(Entities).map_err(Error::not_done)?;
@@ -76,3 +81,18 @@ impl DataSet for Store {
         self.entity(&key).get().await.map_err(Error::not_done)
     }
 }
+// shape: [Entity::get] message, version 1
+// shape: . = a struct
+// shape:
+// shape: [Entity::set] message, version 1
+// shape: . = a struct
+// shape: .value = text
+// shape:
+// shape: [reply of Entity::get] message, version 1
+// shape: . = optional text
+// shape:
+// shape: [reply of Entity::set] message, version 1
+// shape: . = ()
+// shape:
+// shape: [state] message, version 1
+// shape: . = text

@@ -2,15 +2,27 @@
 
 use purlin::{
     Node,
-    events::{Expected, NewEvent, Query, Scope},
+    deploy::Shape,
+    events::{Expected, Query, Scope},
 };
+use serde::{Deserialize, Serialize};
 
 use crate::{DataSet, Error, Result};
+
+#[purlin::event(name = "__NAME___changed")]
+#[derive(Serialize, Deserialize)]
+struct Changed {
+    value: String,
+}
 
 pub struct Store(Scope);
 
 impl DataSet for Store {
     const NAME: &str = "__NAME__";
+
+    fn shapes() -> Vec<Shape> {
+        vec![purlin::events::shape::<Changed>()]
+    }
 
     async fn open(node: &Node) -> Result<Self> {
         Ok(Self(node.event_store().default_scope()))
@@ -19,9 +31,8 @@ impl DataSet for Store {
     async fn write(&self, key: String, value: String) -> Result<String> {
         let name = format!("{}/{key}", Self::NAME);
         // Pass the version that a decision was based on, to refuse a concurrent change.
-        let event = NewEvent::new("changed", value);
         self.0
-            .append_to(&name, Expected::Any, vec![event])
+            .append_to(&name, Expected::Any, Changed { value })
             .await
             .map_err(|it| Error::new(it.outcome(), it))?;
         Ok(key)
@@ -31,6 +42,10 @@ impl DataSet for Store {
         let name = format!("{}/{key}", Self::NAME);
         let page =
             self.0.read(Query::stream(name)).backward().limit(1).await.map_err(Error::not_done)?;
-        Ok(page.events.first().map(|it| String::from_utf8_lossy(it.data()).into_owned()))
+        let last = page.events.first().map(|it| it.decode::<Changed>()).transpose();
+        Ok(last.map_err(Error::not_done)?.map(|it| it.value))
     }
 }
+// shape: [event __NAME___changed] json, version 1
+// shape: . = a struct
+// shape: .value = text

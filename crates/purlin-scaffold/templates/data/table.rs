@@ -1,6 +1,6 @@
 //! Rows in a table on disk.
 
-use purlin::{Node, tables::Table};
+use purlin::{Node, deploy::Shape, tables::Table};
 use serde::{Deserialize, Serialize};
 
 use crate::{DataSet, Error, Result};
@@ -18,6 +18,10 @@ pub struct Store(Table<Row>);
 impl DataSet for Store {
     const NAME: &str = "__NAME__";
 
+    fn shapes() -> Vec<Shape> {
+        vec![purlin::tables::shape::<Row>()]
+    }
+
     async fn open(node: &Node) -> Result<Self> {
         node.tables().open().await.map(Self).map_err(Error::not_done)
     }
@@ -32,3 +36,10 @@ impl DataSet for Store {
         Ok(self.0.get(&key).await.map_err(Error::not_done)?.map(|row| row.value))
     }
 }
+// shape: [key of table __NAME__] json, version 1
+// shape: . = key
+// shape:
+// shape: [table __NAME__] json, version 1
+// shape: . = a struct
+// shape: .key = text
+// shape: .value = text

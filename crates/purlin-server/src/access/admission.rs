@@ -55,6 +55,7 @@ pub(crate) async fn serve(route: &Route, request: Request) -> Result<Response, P
         app.audit.record_refusal(act, &problem).await;
         return Err(problem);
     }
+    crate::backup::state::admit(app.host.node(), endpoint, &head.uri)?;
     if traffic != Traffic::Multiplexed {
         check_token_rate(&identity)?;
         app.limits.check_rate(traffic)?;

@@ -1,15 +1,21 @@
 //! Copies the durable data of a running cluster.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use axum::http::StatusCode;
 use futures_util::{Stream, StreamExt as _, stream};
-use purlin::{Node, host::Host};
+use purlin::{
+    Node,
+    host::{Host, cut::Source, selection::Selection},
+};
 use purlin_core::{Advice, NodeId, Outcome};
 use purlin_replica::ReplicaSet;
 use purlin_route::Problem;
 
-use super::format::{self, BackupCounts, BackupSummary, Record};
+use super::{
+    contents::{CRDTS, FLAGS},
+    format::{self, BackupCounts, BackupSummary, Record},
+};
 use crate::{
     groups,
     host::{NodeAdapter, compute, flags, has_capability},
@@ -26,55 +32,113 @@ pub(crate) struct Snapshot {
     pub(super) summary: BackupSummary,
     records: Vec<Record>,
     early: super::parts::Early,
+    source: Arc<Source>,
 }
 
 impl Snapshot {
-    /// Copies the keys at one revision, then the jobs, CRDTs, flags and programs. Reads only the
-    /// first page of each part, to name the parts that have data.
-    pub(crate) async fn take(host: &NodeAdapter) -> Result<Self, Problem> {
-        let node = host.node().clone();
-        let mut kinds = super::kinds(&BackupCounts::default()).into_iter();
-        if let Some((name, ..)) =
-            kinds.find(|(name, is_on, _)| !is_on && has_capability(&node, name))
-        {
-            let reason = format!("has the capability {name}, but its server lacks that feature");
-            return Err(partial_node(&node, &reason));
+    /// Takes a cut, and copies the keys and jobs at it, and then the CRDTs, flags and programs. Reads only the first
+    /// page of each part, to name the parts that have data. `restore` is the id of a restore that reads its parts back.
+    pub(crate) async fn take(
+        host: &NodeAdapter,
+        mut selection: Selection,
+        may_be_partial: bool,
+        restore: Option<&str>,
+    ) -> Result<Self, Problem> {
+        let (node, text) = (host.node(), (!selection.is_all()).then(|| selection.to_string()));
+        let unfinished = node
+            .host()
+            .restoring()
+            .unfinished()
+            .filter(|it| !it.is_paused && Some(&*it.id) != restore);
+        let mut closed = Vec::new();
+        if let Some(record) = &unfinished {
+            if record.pending.only.is_empty() || !may_be_partial {
+                return Err(super::state::unfinished(StatusCode::CONFLICT, record.explain()));
+            }
+            let is_closed = |it: &&String| selection.may_have(it) && !record.pending.skips(it);
+            closed.extend(record.pending.only.iter().filter(is_closed).cloned());
+            selection.skip.extend_from_slice(&closed);
         }
-        let reports = groups::everywhere(&node).await.into_iter();
-        let mut groups: BTreeSet<_> = reports.flat_map(|it| it.groups).map(|it| it.name).collect();
-        if groups.remove(MAIN_GROUP) && !groups::has_main(&node) {
-            return Err(partial_node(&node, "has no raft.voters"));
+        let groups = check_node(node, &selection).await?;
+        let live = Source::new(None, selection.clone(), may_be_partial);
+        let early = super::parts::read_early(node, &live, false).await?;
+        let source = Source::new(super::cut::take(node).await?, selection, may_be_partial);
+        unfinished.inspect(|record| _ = source.omit(closed, record.explain()));
+        let mut snapshot = Self::read(node, source, groups, early).await?;
+        snapshot.records.extend(live.take_omissions().into_iter().map(Record::from));
+        snapshot.summary.selection = text;
+        Ok(snapshot)
+    }
+
+    /// Finds out which of the selected parts have data. Only a cut can read the application's Raft groups.
+    pub(super) async fn survey(
+        node: &Node,
+        selection: Selection,
+        with_groups: bool,
+    ) -> Result<BackupSummary, Problem> {
+        let groups = check_node(node, &selection).await?;
+        let cut = if with_groups { super::cut::take(node).await? } else { None };
+        let source = Source::new(cut, selection, false);
+        let Self { mut summary, source, .. } =
+            Self::read(node, source, groups, super::parts::Early::new()).await?;
+        for name in std::mem::take(&mut summary.parts) {
+            if super::parts::has_data(node, &source, &name).await? {
+                summary.parts.push(name);
+            }
         }
-        groups.retain(|name| !is_in_a_part(node.host(), name));
-        if !node.crdt().status().keeps.is_all() {
-            return Err(partial_node(&node, "replicates only some CRDTs (replica.interest)"));
-        }
-        wait_for_replicas(&node).await?;
-        let early = super::parts::read_early(&node).await?;
+        Ok(summary)
+    }
+
+    /// `groups` are the Raft groups other than `main`.
+    async fn read(
+        node: &Node,
+        source: Source,
+        mut groups: BTreeSet<String>,
+        mut early: super::parts::Early,
+    ) -> Result<Self, Problem> {
+        let (node, source, taken_at_ms) =
+            (node.clone(), Arc::new(source), node.clock().wall().as_millis());
+        early.extend(super::parts::read_early(&node, &source, true).await?);
         #[cfg(feature = "coordination")]
-        let machine = super::keys::read(&node).await?;
+        let keys = super::keys::read(&node, &source).await?;
         #[cfg(feature = "work")]
-        let jobs = super::jobs::read(&node, &mut groups).await?;
-        let parts = super::parts::with_data(&node).await?;
+        let jobs = super::jobs::read(&node, &source, &mut groups).await?;
+        let parts = super::parts::with_data(&node, &source, &early).await?;
+        // A partial backup names the groups that it lacks in its records.
+        let is_read = |name: &str| {
+            source.cut.as_ref().is_some_and(|cut| source.may_be_partial || cut.store(name).is_ok())
+        };
+        groups.retain(|name| !is_in_a_part(node.host(), name) && !is_read(name));
         let summary = BackupSummary {
             cluster: node.config().cluster.name.to_string(),
             node: node.id().name.to_string(),
-            taken_at_ms: node.clock().wall().as_millis(),
+            taken_at_ms,
             omitted_groups: groups.into_iter().collect(),
             parts,
+            is_cut: source.cut.is_some(),
             ..BackupSummary::default()
         };
-        compute(host.node(), move || {
-            let mut snapshot = Self { summary, records: Vec::new(), early };
+        compute(&node.clone(), move || {
+            let mut snapshot =
+                Self { summary, records: Vec::new(), early, source: Arc::clone(&source) };
+            let has = |part| source.selection.has(part);
             #[cfg(feature = "coordination")]
-            snapshot.add_coordination(node.host(), &machine);
+            snapshot.add_keys(node.host(), keys, has(super::contents::KEYS));
             #[cfg(feature = "work")]
             jobs.into_iter().for_each(|record| snapshot.push(record));
-            let crdts = node.crdt().export().into_iter().map(Record::Crdt);
-            let flags = flags(&node).into_iter().flat_map(ReplicaSet::export).map(Record::Flag);
+            let crdts =
+                has(CRDTS).then(|| node.crdt().export()).into_iter().flatten().map(Record::Crdt);
+            let flags = flags(&node)
+                .filter(|_| has(FLAGS))
+                .into_iter()
+                .flat_map(ReplicaSet::export)
+                .map(Record::Flag);
             crdts.chain(flags).for_each(|record| snapshot.push(record));
             #[cfg(feature = "programs")]
-            snapshot.add_programs(&node)?;
+            if has(super::contents::PROGRAMS) {
+                snapshot.add_programs(&node)?;
+            }
+            snapshot.records.extend(source.take_omissions().into_iter().map(Record::from));
             Ok(snapshot)
         })
         .await
@@ -86,7 +150,8 @@ impl Snapshot {
         node: Node,
     ) -> impl Stream<Item = Vec<u8>> + Send + 'static {
         let (names, early) = (self.summary.parts.clone(), std::mem::take(&mut self.early));
-        stream::iter(self.into_chunks()).chain(super::parts::export(node, names, early))
+        let pages = super::parts::export(node, Arc::clone(&self.source), names, early);
+        stream::iter(self.into_chunks()).chain(pages)
     }
 
     /// Encodes the snapshot one chunk at a time.
@@ -100,6 +165,27 @@ impl Snapshot {
     }
 }
 
+/// Checks that `node` has all selected data. Returns the cluster's Raft groups other than `main`.
+async fn check_node(node: &Node, selection: &Selection) -> Result<BTreeSet<String>, Problem> {
+    let mut kinds = super::kinds(&BackupCounts::default()).into_iter();
+    if let Some((name, ..)) = kinds.find(|(name, is_on, _)| !is_on && has_capability(node, name)) {
+        let reason = format!("has the capability {name}, but its server lacks that feature");
+        return Err(partial_node(node, &reason));
+    }
+    let reports = groups::everywhere(node).await.into_iter();
+    let mut groups: BTreeSet<_> = reports.flat_map(|it| it.groups).map(|it| it.name).collect();
+    if groups.remove(MAIN_GROUP) && !groups::has_main(node) {
+        return Err(partial_node(node, "has no raft.voters"));
+    }
+    if [CRDTS, FLAGS, super::contents::PROGRAMS].iter().any(|part| selection.has(part)) {
+        if !node.crdt().status().keeps.is_all() {
+            return Err(partial_node(node, "replicates only some CRDTs (replica.interest)"));
+        }
+        wait_for_replicas(node).await?;
+    }
+    super::parts::check_capabilities(node).await.map(|()| groups)
+}
+
 /// Whether a capability reserves the Raft group `name` and copies its data with a part.
 fn is_in_a_part(host: &Host, name: &str) -> bool {
     let parts = host.backup_parts();
@@ -109,7 +195,7 @@ fn is_in_a_part(host: &Host, name: &str) -> bool {
 
 /// Waits until this node has synchronised its CRDTs and flags with each member at least once.
 /// Before that, a new or wiped node would pass off its empty replicas as the cluster's data.
-async fn wait_for_replicas(node: &Node) -> Result<(), Problem> {
+pub(super) async fn wait_for_replicas(node: &Node) -> Result<(), Problem> {
     let deadline = tokio::time::Instant::now() + READ_WITHIN;
     loop {
         let mut missing = missing_members(node, node.crdt());

@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use purlin::host::cut::Omission;
 #[cfg(feature = "programs")]
 use purlin::{programs::programs::StoredSpec, supervisor::placement::Constraints};
 use purlin_replica::{ExportedEntry, collection::entry_of};
@@ -41,11 +42,20 @@ pub struct BackupSummary {
     pub omitted_leased_keys: u64,
     /// The programs omitted because they must run only once.
     pub omitted_programs: Vec<String>,
-    /// The application's own Raft groups, which a backup does not contain.
+    /// The application's own Raft groups that the backup does not contain.
     pub omitted_groups: Vec<String>,
     /// The capabilities whose pages follow the other records.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub parts: Vec<String>,
+    /// Whether all Raft groups, embedded stores and PostgreSQL were read at one moment.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_cut: bool,
+    /// The parts to which the backup was limited, as text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub selection: Option<String>,
+    /// The parts that a partial backup lacks, each with the reason. The first frame does not have them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub missing: BTreeMap<String, String>,
 }
 
 /// The number of records of each kind.
@@ -85,7 +95,7 @@ impl BackupCounts {
             Record::Program { .. } => &mut self.programs,
             Record::Part { .. } => &mut self.pages,
             Record::Jobs { count, .. } => return self.jobs = self.jobs.saturating_add(*count),
-            Record::End { .. } => return,
+            Record::End { .. } | Record::Missing { .. } => return,
         } += 1;
     }
 }
@@ -130,6 +140,12 @@ pub struct RestoreReport {
     /// The values that were refused, the jobs that are missing and the programs that failed to
     /// start, each with the reason.
     pub failed: BTreeMap<String, String>,
+    /// The record of a restore that has begun with an `id`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state: Option<super::RestoreState>,
+    /// The members that have not received that record, each with the reason.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unaware: Vec<String>,
 }
 
 /// One item of a backup. Add variants at the end, and never change an existing one.
@@ -173,6 +189,18 @@ pub(crate) enum Record {
         pages: u64,
         error: Option<String>,
     },
+    // Marks a backup as partial. The earlier pages of the part must not be restored.
+    Missing {
+        part: String,
+        reason: String,
+        may_pass: bool,
+    },
+}
+
+impl From<Omission> for Record {
+    fn from(Omission { part, reason, may_pass }: Omission) -> Self {
+        Self::Missing { part, reason, may_pass }
+    }
 }
 
 /// Why bytes are not a complete backup.
@@ -216,6 +244,12 @@ pub struct Backup {
     pub continuing: BTreeSet<usize>,
     /// The names of the CRDTs. An empty set or map is not stored, so its name is missing.
     pub crdt_names: BTreeSet<Bytes>,
+    /// Set by a reader with an edit.
+    #[doc(hidden)]
+    pub contents: purlin::host::contents::Contents,
+    /// The records of the whole backup, selected or not.
+    #[doc(hidden)]
+    pub all_counts: BackupCounts,
 }
 
 /// Returns the name of the CRDT to which the replica's key `key` belongs.

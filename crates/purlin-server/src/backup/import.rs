@@ -1,46 +1,90 @@
 //! Writes the records of a backup into a running cluster. Every step can be repeated.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use axum::http::StatusCode;
-use bytes::Bytes;
-use purlin::host::Page;
-use purlin_core::Advice;
-use purlin_replica::{ExportedEntry, ReplicaSet, StateError};
-use purlin_route::{Problem, replica};
-use tokio::time::{Instant, sleep};
+use purlin::host::{Page, restoring, selection::Selection};
+use purlin_core::WallTime;
+use purlin_route::Problem;
 
 use super::{
+    contents,
+    crdts::{self, Replace},
     export::{Snapshot, partial_node},
-    format::{BackupCounts, BackupSummary, Record, RestoreReport, RestoreRequest, name_of},
+    format::{BackupCounts, BackupSummary, Record, RestoreReport, RestoreRequest},
+    state::{self, RestoreState},
 };
-use crate::{
-    groups,
-    host::{NodeAdapter, compute},
-};
+use crate::{groups, host::NodeAdapter};
 
 /// The largest revision or token accepted from a backup. It keeps the counters from overflowing.
 const COUNTER_MAX: u64 = 1 << 62;
-/// How long a batch waits for other replicas. They catch up later if it does not suffice.
-const REPLICATE_WITHIN: Duration = Duration::from_secs(2);
 /// How long a restore waits for a new cluster to found its history.
 const HISTORY_WITHIN: Duration = Duration::from_secs(8);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The CRDTs of a batch that lose the entries which the batch does not have.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Replace {
-    None,
-    All,
-    /// The first CRDT of the batch continues from the previous batch, which has replaced it.
-    AllButFirst,
+/// Begins a restore of `selection`. With an `id`, it records the restore or returns the record of an earlier attempt.
+pub(crate) async fn begin(
+    host: &NodeAdapter,
+    request: &RestoreRequest,
+    selection: Selection,
+    id: Option<&str>,
+) -> Result<RestoreReport, Problem> {
+    let (node, summary) = (host.node(), &request.summary);
+    let record = match (node.host().restoring().unfinished(), id) {
+        (Some(record), Some(id)) if record.id == id && !record.is_paused => record,
+        // Only a restore of everything may replace the record, because that keeps its parts closed.
+        (Some(record), Some(_)) if !request.overwrite || !selection.is_all() => {
+            return Err(state::unfinished(StatusCode::CONFLICT, record.explain()));
+        }
+        _ => {
+            let merged = prepare(host, request, &selection).await?;
+            // Positions and job ids continue without a jump after a backup of release 0.1.2, as they did there.
+            let kinds = [
+                ("tables", true),
+                (contents::JOBS, true),
+                ("events", summary.is_cut),
+                ("jobs/ids", summary.is_cut),
+            ];
+            let kinds = kinds.into_iter().filter(|(kind, skips)| *skips && selection.has(kind));
+            let began_at = host.wall().as_millis() * 1_000;
+            let restored_at = kinds.map(|(kind, _)| (kind.to_owned(), began_at)).collect();
+            let Some(id) = id else {
+                let record = node.host().restoring().unfinished().unwrap_or_default();
+                state::record(node, restoring::Record { restored_at, ..record }).await?;
+                return Ok(RestoreReport::default());
+            };
+            let taken = purlin::net::certs::date(WallTime::from_millis(summary.taken_at_ms));
+            let description = format!("the backup of {:.64} from {taken}", summary.cluster);
+            restoring::Record {
+                id: id.to_owned(),
+                description,
+                pending: selection,
+                merged,
+                began_at,
+                restored_at,
+                ..Default::default()
+            }
+        }
+    };
+    let is_new = node.host().restoring().unfinished().is_none();
+    let unaware = state::record(node, record.clone()).await?;
+    // A cron tick or a client may have written a job since the check, and its id would be one of the backup's.
+    if is_new && !request.overwrite && record.pending.has(contents::JOBS) {
+        let jobs = Selection { only: vec![contents::JOBS.to_owned()], skip: Vec::new() };
+        if Snapshot::survey(node, jobs, false).await.is_ok_and(|it| it.counts.jobs > 0) {
+            state::record(node, restoring::Record::default()).await?;
+            return Err(not_empty("a job"));
+        }
+    }
+    Ok(RestoreReport { state: Some(RestoreState::of(record)), unaware, ..RestoreReport::default() })
 }
 
-/// Checks that the cluster can take the backup, then raises its revision and fencing tokens.
-pub(crate) async fn begin(host: &NodeAdapter, request: &RestoreRequest) -> Result<(), Problem> {
-    let refuse = |code, detail: String| {
-        Err(Problem::new(StatusCode::CONFLICT, code, "The cluster cannot take the backup", detail))
-    };
+/// Checks that the cluster can take the backup, then raises its revision and fencing tokens. Returns the kinds of
+/// parts that have data.
+async fn prepare(
+    host: &NodeAdapter,
+    request: &RestoreRequest,
+    selection: &Selection,
+) -> Result<Vec<String>, Problem> {
     let summary = &request.summary;
     let highest = summary.revision.max(summary.fencing_token);
     if highest > COUNTER_MAX {
@@ -52,35 +96,65 @@ pub(crate) async fn begin(host: &NodeAdapter, request: &RestoreRequest) -> Resul
         let reason = format!("lacks the feature {name}, which the backup needs");
         return Err(partial_node(host.node(), &reason));
     }
-    let BackupSummary { counts: existing, parts, .. } = Snapshot::take(host).await?.summary;
-    let mut contents: Vec<_> = parts.iter().map(|name| format!("data of {name}")).collect();
+    let with_groups = summary.parts.iter().any(|it| it == "coordination");
+    let BackupSummary { counts: existing, parts, .. } =
+        Snapshot::survey(host.node(), selection.clone(), with_groups).await?;
+    let mut merged = Vec::from_iter(parts.iter().map(|it| contents::part_of(it).to_owned()));
+    let mut found = Vec::from_iter(merged.iter().map(|name| format!("data of {name}")));
     if existing != BackupCounts::default() {
-        contents.insert(0, existing.to_string());
+        found.insert(0, existing.to_string());
     }
-    if !contents.is_empty() && !request.overwrite {
-        let contents = contents.join(", ");
-        let advice = "restore into a new cluster, or pass --overwrite";
-        return refuse("not_empty", format!("the cluster already has {contents}: {advice}"));
+    let BackupCounts { keys, crdts, flag_records, jobs, .. } = existing;
+    let records = [
+        (keys, contents::KEYS),
+        (crdts, contents::CRDTS),
+        (flag_records, contents::FLAGS),
+        (jobs, contents::JOBS),
+    ];
+    merged.extend(records.into_iter().filter(|it| it.0 > 0).map(|it| it.1.to_owned()));
+    if !found.is_empty() && !request.overwrite {
+        let found = if selection.only.is_empty() {
+            found.join(", ")
+        } else {
+            format!("data in {selection}")
+        };
+        return Err(not_empty(&found));
     }
     #[cfg(feature = "programs")]
     if summary.counts.programs > 0 && host.node().programs().hosts().is_empty() {
         let advice = "set exec.enabled, or pass --skip-programs";
-        return refuse("no_program_host", format!("no node can run the programs: {advice}"));
+        return Err(refusal("no_program_host", format!("no node can run the programs: {advice}")));
     }
     // The next step needs all members of `main`, so each has the history before it is marked. One that lacked it
     // would be refused as a disk from before the restore.
     let may_mark = has_history(host).await;
     #[cfg(feature = "coordination")]
-    if !super::keys::begin(host.node(), summary).await?
+    // Raising the revision ends all watches, which the restore of one table must not do.
+    if (selection.has(contents::KEYS)
+        || selection.only.is_empty()
+        || selection.has(contents::PROGRAMS))
+        && !super::keys::begin(host.node(), summary).await?
         && summary.counts.keys.max(summary.counts.sequences) > 0
     {
-        return refuse("raft_off", "the backup has keys or sequences: set raft.voters".into());
+        return Err(refusal(
+            "raft_off",
+            "the backup has keys or sequences: set raft.voters".into(),
+        ));
     }
     // The cluster then also refuses disks without a history, whose replicas would count twice.
     if may_mark && existing.crdts == 0 && summary.counts.crdts > 0 {
         host.node().transport().mark_restored();
     }
-    Ok(())
+    Ok(merged)
+}
+
+fn not_empty(found: &str) -> Problem {
+    let advice = "restore into a new cluster before it gets its work file, or pass --overwrite, or --as with an unused name";
+    refusal("not_empty", format!("the cluster already has {found}: {advice}"))
+}
+
+fn refusal(code: &'static str, detail: String) -> Problem {
+    Problem::new(StatusCode::CONFLICT, code, "The cluster cannot take the backup", detail)
 }
 
 /// Waits for the history by which the cluster refuses the disks from before the restore. Without Raft,
@@ -137,6 +211,7 @@ pub(crate) async fn write(
             Record::End { error, .. } => {
                 report.failed.extend(error.map(|why| ("backup".to_owned(), why)));
             }
+            Record::Missing { part, reason, .. } => drop(report.failed.insert(part, reason)),
             Record::Crdt(entry) => crdts.push(entry),
             #[cfg(feature = "flags")]
             Record::Flag(entry) => flags.push(entry),
@@ -148,12 +223,19 @@ pub(crate) async fn write(
     }
     #[cfg(feature = "coordination")]
     super::keys::write(host.node(), puts, sequences).await?;
-    import_entries(host, host.node().crdt(), crdts, replace, &mut report).await?;
+    crdts::write(host.node(), crdts, replace, &mut report).await?;
     #[cfg(feature = "flags")]
-    import_entries(host, host.node().flags().set(), flags, Replace::None, &mut report).await?;
+    crdts::import(host.node(), host.node().flags().set(), flags, Replace::None, &mut report)
+        .await?;
     for (name, page) in parts {
+        // A page may depend on the earlier ones of its capability.
+        if report.failed.contains_key(&format!("capability {name}")) {
+            continue;
+        }
         let refusal = super::parts::restore(host.node(), &name, page).await?;
-        report.failed.extend(refusal.map(|why| (format!("capability {name}"), why)));
+        if let Some(why) = refusal {
+            report.failed.insert(format!("capability {name}"), why);
+        }
     }
     #[cfg(feature = "programs")]
     for (name, spec, constraints) in programs {
@@ -163,66 +245,4 @@ pub(crate) async fn write(
         }
     }
     Ok(report)
-}
-
-/// Imports `entries` and waits until they are on disk. Adds those that it skips to `report`.
-async fn import_entries(
-    host: &NodeAdapter,
-    set: &ReplicaSet,
-    entries: Vec<ExportedEntry>,
-    replace: Replace,
-    report: &mut RestoreReport,
-) -> Result<(), Problem> {
-    if entries.is_empty() {
-        return Ok(());
-    }
-    let target = set.clone();
-    let import = compute(host.node(), move || {
-        remove_other_entries(&target, &entries, replace)?;
-        Ok(entries.into_iter().map(|entry| (target.import(&entry), entry.key)).collect())
-    });
-    let imported: Result<Vec<_>, StateError> = import.await;
-    for (result, key) in imported.map_err(|error| replica::refused(&error))? {
-        match result {
-            Ok(is_live) => report.expired += u64::from(!is_live),
-            // One value beyond a limit must not make the rest of the backup unusable.
-            Err(error) if error.advice() == Advice::GiveUp => {
-                report.failed.insert(format!("value {}", key.escape_ascii()), error.to_string());
-            }
-            Err(error) => return Err(replica::refused(&error)),
-        }
-    }
-    set.persisted().await.map_err(|error| {
-        let title = "The restored data is not on disk";
-        Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "not_persisted", title, error.to_string())
-    })?;
-    let deadline = Instant::now() + REPLICATE_WITHIN;
-    while set.status().lag.iter().any(|lag| lag.writes > 0) && Instant::now() < deadline {
-        sleep(POLL_INTERVAL).await;
-    }
-    Ok(())
-}
-
-/// Removes what `set` stores under the names of `entries`, unless `entries` has the same key.
-fn remove_other_entries(
-    set: &ReplicaSet,
-    entries: &[ExportedEntry],
-    replace: Replace,
-) -> Result<(), StateError> {
-    let skipped = match replace {
-        Replace::None => return Ok(()),
-        Replace::All => 0,
-        Replace::AllButFirst => 1,
-    };
-    let kept: BTreeSet<&Bytes> = entries.iter().map(|entry| &entry.key).collect();
-    let mut names: Vec<Bytes> = entries.iter().map(|entry| name_of(&entry.key)).collect();
-    names.dedup();
-    for name in names.into_iter().skip(skipped) {
-        let prefix = [&name[..], &[0]].concat();
-        let stored = set.entries(&prefix).map(|(key, _)| key).filter(|key| name_of(key) == name);
-        for key in stored.chain([name.clone()]).filter(|key| !kept.contains(key)) {
-            set.remove(key)?;
-        }
-    }
-    Ok(())
 }

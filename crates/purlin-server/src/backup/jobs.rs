@@ -4,9 +4,10 @@ use std::{collections::BTreeSet, time::Duration};
 
 use purlin::{
     Node,
+    host::cut::Source,
     work::{
-        Work, WorkCapability, WorkError, WorkStore,
-        engine::{Command, Query, QueryResult},
+        Work, WorkCapability, WorkError, WorkStore, backup,
+        engine::{Command, Query, QueryResult, paused_cron_in_backup},
         store::StoreError,
     },
 };
@@ -16,7 +17,7 @@ use purlin_route::Problem;
 use purlin_work_front::work_problem;
 use tokio::time::timeout;
 
-use super::{export::partial_node, format::Record};
+use super::{contents::JOBS, export::partial_node, format::Record};
 
 /// Replies once the member has stored the retention of its settings.
 const STORE_RETENTION: Method<(), ()> = Method::new("purlin.backup.job-retention");
@@ -53,20 +54,32 @@ async fn store_retentions(node: &Node) {
 /// Copies the jobs, and removes the job store's group from the `groups` that a backup omits.
 pub(super) async fn read(
     node: &Node,
+    source: &Source,
     groups: &mut BTreeSet<String>,
 ) -> Result<Vec<Record>, Problem> {
     let has_group = groups.remove(purlin_api::raft::JOB_GROUP);
-    match node.jobs_if_used().await {
-        Some(work) => read_jobs(work).await.map_err(work_problem),
-        None if has_group => Err(partial_node(node, "does not use the replicated job store")),
-        None => Ok(Vec::new()),
+    if !source.selection.has(JOBS) {
+        return Ok(Vec::new());
     }
+    let read = match (node.jobs_if_used().await, source.cut.as_deref()) {
+        (None, _) if has_group => {
+            return Err(partial_node(node, "does not use the replicated job store"));
+        }
+        (_, Some(cut)) if backup::is_in(cut) => {
+            read_jobs(|query| async move { backup::query_at(cut, &query).await }, true).await
+        }
+        (Some(work), None) => read_jobs(|query| work.query(query), false).await,
+        _ => Ok(Vec::new()),
+    };
+    read.or_else(|error| source.omit([JOBS.to_owned()], error).map(|()| Vec::new()))
+        .map_err(work_problem)
 }
 
 /// Loads one page. Returns the jobs that are missing afterwards, each with the reason.
 pub(super) async fn write(node: &Node, page: &[u8]) -> Result<Vec<(String, String)>, Problem> {
     let is_first = Command::raise_tokens_after_restore(page, 0).is_some();
-    if is_first {
+    // A recorded restore keeps the nodes from writing until it ends.
+    if is_first && !node.host().restoring().holds(JOBS) {
         store_retentions(node).await;
     }
     match load_jobs(node.jobs(), page.to_vec()).await.map_err(work_problem)? {
@@ -75,17 +88,26 @@ pub(super) async fn write(node: &Node, page: &[u8]) -> Result<Vec<(String, Strin
     }
 }
 
-async fn read_jobs(work: &Work) -> Result<Vec<Record>, WorkError> {
-    let total =
-        if let QueryResult::Status(it) = work.query(Query::Status).await? { it.jobs } else { 0 };
+async fn read_jobs<F>(query: impl Fn(Query) -> F, is_cut: bool) -> Result<Vec<Record>, WorkError>
+where
+    F: Future<Output = Result<QueryResult, WorkError>>,
+{
+    let total = if let QueryResult::Status(it) = query(Query::Status).await? { it.jobs } else { 0 };
     let (mut records, mut cursor) = (Vec::new(), None);
-    while let QueryResult::Backup { page, next } = work.query(Query::Backup { cursor }).await? {
+    while let QueryResult::Backup { page, next } = query(Query::Backup { cursor }).await? {
         let count = if next.is_some() { 0 } else { total };
         records.push(Record::Jobs { page: Vec::from(page).into(), count });
         cursor = next;
         if cursor.is_none() {
             break;
         }
+    }
+    cursor = is_cut.then_some(Query::REQUESTS);
+    while cursor.is_some()
+        && let QueryResult::Backup { page, next } = query(Query::Backup { cursor }).await?
+    {
+        records.push(Record::Jobs { page: Vec::from(page).into(), count: 0 });
+        cursor = next;
     }
     Ok(records)
 }
@@ -94,16 +116,28 @@ async fn read_jobs(work: &Work) -> Result<Vec<Record>, WorkError> {
 async fn load_jobs(work: &Work, page: Vec<u8>) -> Result<Option<String>, WorkError> {
     // The query waits until the store is open. The store takes larger commands than `Work::execute`.
     work.query(Query::Status).await?;
+    match Command::load_requests(&page) {
+        // Only a store that gets requests loses its way back to release 0.1.2.
+        Some(Command::LoadRequests { replies }) if replies.is_empty() => return Ok(None),
+        Some(command) => return Box::pin(work.restore_requests(command)).await.map(|()| None),
+        None => {}
+    }
     Box::pin(work.restore_kinds(&page)).await?;
-    let page = Command::page_to_restore(page);
-    let raise = Command::raise_tokens_after_restore(&page, work.clock().wall().as_millis());
+    let (paused, page) = (paused_cron_in_backup(&page), Command::page_to_restore(page));
+    let now_ms = work.clock().wall().as_millis();
+    let raise = Command::raise_tokens_after_restore(&page, now_ms);
     let commands =
         Vec::from_iter([Command::LoadBackup { page: page.into() }].into_iter().chain(raise));
-    match work.store().execute(&commands).await {
-        Ok(replies) => Ok(replies.into_iter().find_map(|it| Some(it.into_result().err()?.message))),
-        Err(error @ StoreError::TooLarge(_)) => Ok(Some(error.to_string())),
-        Err(error) => Err(error.into()),
+    let refusal = match work.store().execute(&commands).await {
+        Ok(replies) => replies.into_iter().find_map(|it| Some(it.into_result().err()?.message)),
+        Err(error @ StoreError::TooLarge(_)) => Some(error.to_string()),
+        Err(error) => return Err(error.into()),
+    };
+    // A load keeps the entries that the cluster has, such as those of its work file.
+    if !paused.is_empty() {
+        Box::pin(work.restore_pauses(&paused)).await?;
     }
+    Ok(refusal)
 }
 
 /// Names each job of a refused page that the store does not have, with the reason.
@@ -139,8 +173,21 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_cron_entry_that_the_cluster_has_gets_the_pause_of_the_backup() {
+        let (old, new) = (TestWork::manual(), TestWork::manual());
+        for work in [&old, &new] {
+            work.put_cron(purlin::work::Cron::new("t", "* * * * *", "a")).await.unwrap();
+        }
+        old.pause_cron("t").await.unwrap();
+        let answer = old.query(Query::Backup { cursor: None }).await.unwrap();
+        let QueryResult::Backup { page, .. } = answer else { panic!() };
+        assert_eq!(load_jobs(&new, page.to_vec()).await.unwrap(), None);
+        assert_eq!(new.cron_entries().await.unwrap()[0].next_at, None);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_large_page_of_jobs_reaches_the_store_and_never_aborts_the_restore() {
-        for (bytes, cause) in [(5 << 19, "format 0"), (4 << 20, "exceeds limit")] {
+        for (bytes, cause) in [(63 << 16, "format 0"), (4 << 20, "exceeds limit")] {
             let refusal = load_jobs(&TestWork::live(), vec![0; bytes]).await.unwrap().unwrap();
             assert!(refusal.contains(cause), "{refusal}");
         }

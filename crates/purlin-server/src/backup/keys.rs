@@ -2,17 +2,21 @@
 
 use std::time::Duration;
 
+use axum::http::StatusCode;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use purlin::{
     Node,
-    consensus::ReadError,
+    consensus::{CommandError, ReadError},
     coordination::{
-        client::Coordinator,
+        backup::Keys,
+        client::{Coordinator, RequestError},
         machine::{Coordination, Operation, Txn, limits},
     },
+    host::cut::Source,
 };
 use purlin_coordination_front::{kv_problem, read_problem, request_problem};
+use purlin_core::{Advice, Outcome};
 use purlin_route::{ClusterHost, Problem};
 
 use super::{
@@ -28,18 +32,25 @@ const COMMAND_WITHIN: Duration = Duration::from_secs(30);
 const SEQUENCES_IN_FLIGHT: usize = 32;
 
 /// Reads the keys and sequences at one revision.
-pub(super) async fn read(node: &Node) -> Result<Coordination, Problem> {
-    Ok(read_machine(node, Coordination::clone).await?.unwrap_or_default())
+pub(super) async fn read(node: &Node, source: &Source) -> Result<Keys, Problem> {
+    // A restore needs a member of `main`, so the same nodes take backups.
+    let has_main = read_machine(node, |_| ()).await?.is_some();
+    match &source.cut {
+        Some(cut) if has_main => {
+            let keys = Box::pin(Keys::at(cut, source.selection.has(super::contents::KEYS))).await;
+            keys.map_err(|why| super::cut::failed(&why))
+        }
+        _ => Ok(Keys::of(&read_machine(node, Coordination::clone).await?.unwrap_or_default())),
+    }
 }
 
 impl Snapshot {
-    pub(super) fn add_coordination(&mut self, host: &purlin::host::Host, machine: &Coordination) {
-        self.summary.revision = machine.revision();
-        self.summary.fencing_token = machine.last_token();
-        let mut cursor = None;
-        loop {
-            let page = machine.scan("", cursor.as_deref(), limits::PAGE_MAX);
-            cursor = page.entries.last().map(|(key, _)| key.clone());
+    pub(super) fn add_keys(&mut self, host: &purlin::host::Host, keys: Keys, is_selected: bool) {
+        (self.summary.revision, self.summary.fencing_token) = (keys.revision, keys.last_token);
+        if !is_selected {
+            return;
+        }
+        for page in keys.pages {
             for (key, entry) in page.entries {
                 if entry.lease.is_some() {
                     self.summary.omitted_leased_keys += 1;
@@ -51,11 +62,10 @@ impl Snapshot {
                     self.push(Record::Key { key, value: entry.value, expires_at_ms });
                 }
             }
-            if !page.has_more {
-                break;
-            }
         }
-        machine.sequences().for_each(|(name, last)| self.push(Record::Sequence { name, last }));
+        keys.sequences
+            .into_iter()
+            .for_each(|(name, last)| self.push(Record::Sequence { name, last }));
     }
 }
 
@@ -113,7 +123,16 @@ async fn advance(
             coordinator.group().clock().wall().counter_after_gap(summary.revision, COUNTER_GAP),
         )
         .await;
-    advanced.map_err(|error| request_problem(&error))
+    advanced.map_err(|error| match error {
+        RequestError::Command(CommandError::TooNew { .. }) => Problem::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "too_new",
+            "The restore needs every member of main",
+            "a member of the group main is down or runs release 0.1.0: start or upgrade it, and repeat the restore",
+        )
+        .with_outcome(Outcome::NotDone, &Advice::Retry),
+        error => request_problem(&error),
+    })
 }
 
 /// Returns a number above all tokens of the original cluster, and of earlier restores of the backup.

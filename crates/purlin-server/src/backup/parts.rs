@@ -1,12 +1,12 @@
 //! Exports and restores the parts that capabilities declare.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use axum::http::StatusCode;
 use futures_util::{Stream, StreamExt as _, stream};
 use purlin::{
     Node,
-    host::{BackupError, BoxStream, Page},
+    host::{BackupError, BackupPart, BoxStream, Page, Pages, cut::Source, restoring::exempt},
 };
 use purlin_cluster::view::Selector;
 use purlin_core::{Advice, Outcome};
@@ -15,6 +15,7 @@ use purlin_route::Problem;
 use tokio::sync::mpsc;
 
 use super::{
+    contents::part_of,
     export::partial_node,
     format::{BackupCounts, Record, encode_record},
 };
@@ -27,6 +28,11 @@ const PARTS: Method<(), Vec<String>> = Method::new("purlin.backup.parts");
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a capability may take for one page. It is below the client's limit for a batch.
 const PAGE_WITHIN: Duration = Duration::from_secs(60);
+
+/// How long a backup keeps its pins for a reader that has stopped. Files grow meanwhile.
+const READER_WITHIN: Duration = Duration::from_secs(15 * 60);
+/// Is in the text of a restore's problem if only the store of the page has failed.
+pub const PART_UNAVAILABLE: &str = "its store is unavailable";
 
 /// Registers the RPC handler that reports this node's parts to other nodes.
 pub(super) fn register_rpc(node: &Node) {
@@ -45,27 +51,50 @@ fn names(node: &Node) -> Vec<String> {
     kinds.chain(parts).map(str::to_owned).collect()
 }
 
-/// The pages of the parts that are read before all other data, by the name of their capability.
-pub(super) type Early = BTreeMap<&'static str, Vec<Page>>;
+/// The pages of the parts that are read before all other data, by the name of their capability. `None` if
+/// the part has failed.
+pub(super) type Early = BTreeMap<&'static str, Option<Vec<Page>>>;
 
-pub(super) async fn read_early(node: &Node) -> Result<Early, Problem> {
+/// Returns the selected pages of the part of the capability `name`.
+fn pages<'a>(
+    node: &'a Node,
+    (name, part): (&str, &'a dyn BackupPart),
+    source: &'a Source,
+) -> Pages<'a> {
+    part.export_from(source).unwrap_or_else(|| match source.selection.has(name) {
+        true => part.export(node.host()),
+        false => Box::pin(stream::empty()),
+    })
+}
+
+/// Reads the parts that come first. Those that do not `read_cuts` must precede the cut.
+pub(super) async fn read_early(
+    node: &Node,
+    source: &Source,
+    read_cuts: bool,
+) -> Result<Early, Problem> {
     let mut early = Early::new();
     for (name, part) in node.host().backup_parts() {
-        if part.is_read_first() {
-            let (mut pages, kept) = (part.export(node.host()), early.entry(name).or_default());
-            let failed = |error| problem(node, name, &error);
-            while let Some(page) = next_page(&mut pages).await.map_err(failed)? {
-                kept.push(page);
+        if part.is_read_first() && part.export_from(source).is_some() == read_cuts {
+            let (mut pages, mut kept) = (pages(node, (name, part), source), Some(Vec::new()));
+            while let Some(page) = next_page(&mut pages).await.transpose() {
+                match page {
+                    Ok(page) => kept.get_or_insert_default().push(page),
+                    Err(error) => {
+                        kept = omit(node, source, name, error).map(|()| None)?;
+                        break;
+                    }
+                }
             }
+            early.insert(name, kept);
         }
     }
     Ok(early)
 }
 
-/// Names the parts that have a first page. Refuses if another member has a part that this node would
-/// leave out.
-pub(super) async fn with_data(node: &Node) -> Result<Vec<String>, Problem> {
-    let (parts, own) = (node.host().backup_parts(), names(node));
+/// Refuses if another member has a part that this node would leave out.
+pub(super) async fn check_capabilities(node: &Node) -> Result<(), Problem> {
+    let own = names(node);
     for (member, reply) in node.rpc().multi_call(&Selector::all(), PARTS, &(), REPLY_TIMEOUT).await
     {
         let names = reply.unwrap_or_default();
@@ -76,15 +105,50 @@ pub(super) async fn with_data(node: &Node) -> Result<Vec<String>, Problem> {
             ));
         }
     }
+    Ok(())
+}
+
+/// Names the parts that have a first page.
+pub(super) async fn with_data(
+    node: &Node,
+    source: &Source,
+    early: &Early,
+) -> Result<Vec<String>, Problem> {
     let mut found = Vec::new();
-    for (name, part) in parts {
+    for (name, part) in node.host().backup_parts() {
+        if early.get(name).is_some_and(Option::is_none) {
+            continue;
+        }
         // The export begins again later, so that no part waits while the parts before it are sent.
-        let mut pages = part.export(node.host());
-        if next_page(&mut pages).await.map_err(|error| problem(node, name, &error))?.is_some() {
-            found.push(name.to_owned());
+        match next_page(&mut pages(node, (name, part), source)).await {
+            Ok(first) => found.extend(first.map(|_| name.to_owned())),
+            Err(error) => omit(node, source, name, error)?,
         }
     }
     Ok(found)
+}
+
+/// Whether the part of the capability `name` has a page that a restore would overwrite.
+pub(super) async fn has_data(node: &Node, source: &Source, name: &str) -> Result<bool, Problem> {
+    let Some(found) = node.host().backup_parts().into_iter().find(|it| it.0 == name) else {
+        return Ok(true);
+    };
+    let mut pages = pages(node, found, source);
+    while let Some(page) = next_page(&mut pages).await.map_err(|it| problem(node, name, &it))? {
+        if found.1.is_data(&page) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Leaves out the part of the capability `name`, unless the backup must be complete or another node has the part.
+fn omit(node: &Node, source: &Source, name: &str, error: BackupError) -> Result<(), Problem> {
+    let omitted = match error {
+        BackupError::PartialNode(_) => Err(error),
+        _ => source.omit([part_of(name).to_owned()], error),
+    };
+    omitted.map_err(|error| problem(node, name, &error))
 }
 
 /// Returns the frames of the pages of the parts `names`, and then the end record. Without names, the
@@ -93,6 +157,7 @@ pub(super) async fn with_data(node: &Node) -> Result<Vec<String>, Problem> {
 /// At most two pages are read ahead. Dropping the stream stops the export.
 pub(super) fn export(
     node: Node,
+    source: Arc<Source>,
     names: Vec<String>,
     early: Early,
 ) -> impl Stream<Item = Vec<u8>> + Send + 'static {
@@ -103,47 +168,53 @@ pub(super) fn export(
             tokio::select! {
                 biased;
                 () = sender.closed() => {}
-                _ = send_pages(&node, &names, early, &sender) => {}
+                _ = exempt(send_pages(&node, &source, &names, early, &sender)) => {}
             }
         });
     }
     stream::poll_fn(move |context| receiver.poll_recv(context))
 }
 
-/// Sends the pages and the end record. Fails if the receiver was dropped.
+/// Sends the pages and the end record. Returns `None` if the receiver was dropped or has stopped reading.
 async fn send_pages(
     node: &Node,
+    source: &Source,
     names: &[String],
     mut early: Early,
     sender: &mpsc::Sender<Vec<u8>>,
-) -> Result<(), mpsc::error::SendError<Vec<u8>>> {
+) -> Option<()> {
+    let send = async |record: Record| {
+        sender.send_timeout(encode_record(&record), READER_WITHIN).await.ok()
+    };
     let (mut count, mut error) = (0, None);
-    'parts: for (name, part) in node.host().backup_parts() {
+    for (name, part) in node.host().backup_parts() {
         let capability = name.to_owned();
         let mut pages = match (names.contains(&capability), early.remove(name)) {
-            (true, None) => part.export(node.host()),
-            (false, None) => continue,
-            (is_named, Some(kept)) => after_early(part.export(node.host()), kept, is_named),
+            (true, None) => pages(node, (name, part), source),
+            (false, None) | (_, Some(None)) => continue,
+            (is_named, Some(Some(kept))) => {
+                after_early(pages(node, (name, part), source), kept, is_named)
+            }
         };
-        loop {
-            let page = match next_page(&mut pages).await {
-                Ok(Some(page)) => page,
-                Ok(None) => break,
-                Err(reason) => {
-                    tracing::warn!(capability = name, %reason, "cannot finish the backup");
-                    error = Some(format!("{name}: {reason}"));
-                    break 'parts;
-                }
-            };
-            let (capability, version) = (capability.clone(), page.version);
-            let frame =
-                encode_record(&Record::Part { capability, version, bytes: page.bytes.into() });
-            sender.send(frame).await?;
+        while error.is_none() {
+            let page = next_page(&mut pages).await.unwrap_or_else(|reason| {
+                tracing::warn!(capability = name, %reason, "cannot read a part of the backup");
+                error = source
+                    .omit([part_of(name).to_owned()], reason)
+                    .err()
+                    .map(|it| format!("{name}: {it}"));
+                None
+            });
+            for omission in source.take_omissions() {
+                send(omission.into()).await?;
+            }
+            let Some(Page { version, bytes, .. }) = page else { break };
+            send(Record::Part { capability: capability.clone(), version, bytes: bytes.into() })
+                .await?;
             count += 1;
         }
     }
-    let end = encode_record(&Record::End { pages: count, error });
-    sender.send(end).await
+    send(Record::End { pages: count, error }).await
 }
 
 /// Returns the `kept` pages of a part that was read first, after the first page of its `later` export. That
@@ -186,6 +257,11 @@ pub(super) async fn restore(
     match in_time(part.restore(node.host(), page)).await {
         Ok(()) => Ok(None),
         Err(BackupError::Refused(reason)) => Ok(Some(reason)),
+        Err(BackupError::Unavailable(why)) => Err(problem(
+            node,
+            name,
+            &BackupError::Unavailable(format!("{PART_UNAVAILABLE}: {why}")),
+        )),
         Err(error) => Err(problem(node, name, &error)),
     }
 }

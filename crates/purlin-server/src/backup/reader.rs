@@ -3,10 +3,14 @@
 use std::{collections::BTreeSet, mem};
 
 use bytes::{Bytes, BytesMut};
+use purlin::host::{
+    contents::{Contents, Edit},
+    selection::matches,
+};
 
 use super::format::{
     BATCH_BYTES, Backup, BackupCounts, BackupSummary, FormatError, LENGTH_BYTES, Record,
-    frame_length, name_of, undecodable,
+    encode_record, frame_length, name_of, undecodable,
 };
 
 /// The number of records at which a batch is full.
@@ -20,6 +24,9 @@ pub struct BackupPage {
     pub capability: String,
     /// The page as a body for `POST /v1/restore/records`.
     pub batch: Bytes,
+    /// The parts that the page has data of. Set by a reader with an edit.
+    #[doc(hidden)]
+    pub parts: BTreeSet<String>,
 }
 
 /// Validates a backup piece by piece. It keeps no pages, so they may be larger than memory in total.
@@ -36,6 +43,10 @@ pub struct BackupReader {
     has_ended: bool,
     discards_records: bool,
     batch: Batch,
+    edit: Option<Edit>,
+    /// The records that the edit has kept, and the capabilities of those that are pages.
+    kept: (BackupCounts, BTreeSet<String>),
+    lost_pin: Option<String>,
 }
 
 impl BackupReader {
@@ -49,6 +60,20 @@ impl BackupReader {
     #[must_use]
     pub fn without_records() -> Self {
         Self { discards_records: true, ..Self::default() }
+    }
+
+    /// Makes the reader return only what `edit` selects, and count it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_edit(self, edit: Edit) -> Self {
+        Self { edit: Some(edit), ..self }
+    }
+
+    /// Returns why a part is missing that another backup may have.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lost_pin(&self) -> Option<&str> {
+        self.lost_pin.as_deref()
     }
 
     /// Returns the summary, if it has arrived. It does not count the pages before the backup ends.
@@ -86,6 +111,11 @@ impl BackupReader {
             return Err(FormatError::Incomplete { expected, found });
         }
         self.batch.close(&mut backup);
+        (backup.summary.counts, backup.all_counts) = (self.kept.0, found);
+        // The first pages of a missing part are never restored.
+        let missing = &backup.summary.missing;
+        backup.contents.0.retain(|part, _| !missing.keys().any(|it| matches(it, part)));
+        backup.summary.parts.retain(|it| self.edit.is_none() || self.kept.1.contains(it));
         Ok(backup)
     }
 
@@ -97,6 +127,8 @@ impl BackupReader {
                 programs: Vec::new(),
                 continuing: BTreeSet::new(),
                 crdt_names: BTreeSet::new(),
+                contents: Contents::default(),
+                all_counts: BackupCounts::default(),
             });
             return Ok(None);
         };
@@ -105,17 +137,40 @@ impl BackupReader {
         }
         let record: Record = postcard::from_bytes(&frame[LENGTH_BYTES..]).map_err(undecodable)?;
         self.found.add(&record);
+        if let Record::Part { capability, .. } = &record
+            && !backup.summary.parts.contains(capability)
+        {
+            return Err(undecodable(format!("the summary lacks the part {capability}")));
+        }
+        let mut contents = Contents::default();
+        let record = match &self.edit {
+            Some(edit) => super::contents::read(record, edit, &mut contents),
+            None => Some(record),
+        };
+        let parts = contents.0.keys().cloned().collect();
+        backup.contents.add(contents);
+        let Some(record) = record else { return Ok(None) };
+        self.kept.0.add(&record);
         match record {
-            Record::Part { capability, .. } => {
-                if !backup.summary.parts.contains(&capability) {
-                    return Err(undecodable(format!("the summary lacks the part {capability}")));
-                }
-                return Ok(Some(BackupPage { capability, batch: frame }));
+            Record::Part { ref capability, .. } => {
+                let is_same = |it: &Edit| it.selection.is_all() && it.pending.is_all();
+                let batch = if self.edit.as_ref().is_none_or(is_same) {
+                    frame
+                } else {
+                    encode_record(&record).into()
+                };
+                self.kept.1.insert(capability.clone());
+                return Ok(Some(BackupPage { capability: capability.clone(), batch, parts }));
             }
             Record::End { error: Some(error), .. } => return Err(FormatError::Aborted(error)),
             Record::End { pages, error: None } => {
                 backup.summary.counts.pages = pages;
                 self.has_ended = true;
+            }
+            Record::Missing { part, reason, may_pass } => {
+                self.lost_pin =
+                    self.lost_pin.take().or_else(|| may_pass.then(|| format!("{part}: {reason}")));
+                backup.summary.missing.entry(part).or_insert(reason);
             }
             _ if self.discards_records => {}
             record => self.batch.add(&record, &frame, backup),
@@ -165,7 +220,7 @@ impl Batch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::format::{encode, encode_record};
+    use crate::backup::format::encode;
 
     fn page(number: u8) -> Record {
         Record::Part { capability: "a".to_owned(), version: 1, bytes: vec![number].into() }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::{Extension, Json, extract::State};
 use purlin_access::{
-    Digest, GRANTS_MAX, Grant, Permissions, Role,
+    Digest, GRANTS_MAX, Grant, Permissions, Role, Service,
     token::{self, Purpose, Record},
 };
 use purlin_api::access as api;
@@ -98,8 +98,16 @@ fn bearer_token(id: &str, request: &TokenRequest) -> Result<NewToken, Problem> {
     if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_allowed) {
         return Err(invalid("name", name, "1 to 64 letters, digits, -, _, . and @"));
     }
-    let role = Role::parse(&request.role)
-        .ok_or_else(|| invalid("role", &request.role, "read, operate, administer or join"))?;
+    // `Role` is exhaustive, and each of its roles includes the one before.
+    let backup = [Service::Backup.as_str().to_owned()];
+    let is_backup = request.role.trim().eq_ignore_ascii_case(&backup[0]);
+    if is_backup && !request.grants.is_empty() {
+        return Err(invalid("grants", &request.grants[0], "none with the role backup"));
+    }
+    let role =
+        Role::parse(&request.role).or_else(|| is_backup.then_some(Role::Administer)).ok_or_else(
+            || invalid("role", &request.role, "read, operate, administer, backup or join"),
+        )?;
     if request.grants.len() > GRANTS_MAX {
         let count = request.grants.len().to_string();
         return Err(invalid("grants", &count, &format!("at most {GRANTS_MAX}")));
@@ -109,7 +117,10 @@ fn bearer_token(id: &str, request: &TokenRequest) -> Result<NewToken, Problem> {
             Problem::bad_input("grants", text, "SERVICE or SERVICE:PREFIX", error.to_string())
         })
     };
-    let grants = request.grants.iter().map(grant).collect::<Result<_, _>>()?;
+    let grants = if is_backup { &backup[..] } else { &request.grants }
+        .iter()
+        .map(grant)
+        .collect::<Result<_, _>>()?;
     check_range("expires_in_ms", expires_in_ms, LIFETIME_MS_MAX)?;
     check_range("rate_max", rate_max.map(u64::from), u32::MAX.into())?;
     check_range("body_bytes_max", body_bytes_max.map(u64::from), BODY_BYTES_MAX)?;

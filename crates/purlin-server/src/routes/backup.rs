@@ -10,6 +10,7 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use futures_util::StreamExt as _;
+use purlin::host::restoring::exempt;
 use purlin_core::{Advice, Outcome};
 use purlin_route::{
     JsonObject, Params, Problem,
@@ -19,7 +20,8 @@ use purlin_route::{
 use crate::{
     app::App,
     backup::{
-        BATCH_BYTES_MAX, RestoreReport, RestoreRequest, decode_records, export::Snapshot, import,
+        BATCH_BYTES_MAX, RestoreReport, RestoreRequest, RestoreState, crdts::Replace,
+        decode_records, export::Snapshot, import, state,
     },
     endpoints,
     routes::Routes,
@@ -29,11 +31,17 @@ pub(super) fn routes() -> Routes {
     Routes::new()
         .serve::<endpoints::TakeBackup, _>(backup)
         .serve::<endpoints::BeginRestore, _>(begin_restore)
+        .serve::<endpoints::RecordRestore, _>(record_restore)
+        .serve::<endpoints::EndRestore, _>(end_restore)
         .serve::<endpoints::RestoreRecords, _>(restore_records)
 }
 
-async fn backup(State(app): State<Arc<App>>) -> Result<Response, Problem> {
-    let chunks = Snapshot::take(&app.host).await?.into_stream(app.host.node().clone());
+async fn backup(State(app): State<Arc<App>>, params: Params) -> Result<Response, Problem> {
+    let node = app.host.node();
+    let (selection, may_be_partial) =
+        (state::selection(node, &params)?, params.flag("partial")?.unwrap_or(false));
+    let taken = Snapshot::take(&app.host, selection, may_be_partial, params.get("restore"));
+    let chunks = exempt(Box::pin(taken)).await?.into_stream(node.clone());
     tracing::info!("sending a backup");
     let body = Body::from_stream(chunks.map(Ok::<_, Infallible>));
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], body).into_response())
@@ -41,13 +49,31 @@ async fn backup(State(app): State<Arc<App>>) -> Result<Response, Problem> {
 
 async fn begin_restore(
     State(app): State<Arc<App>>,
-
+    params: Params,
     body: JsonObject,
 ) -> Result<Json<RestoreReport>, Problem> {
     let request: RestoreRequest = body.read("{\"summary\": {...}, \"overwrite\": false}")?;
-    import::begin(&app.host, &request).await?;
+    let (selection, id) =
+        (state::selection(app.host.node(), &params)?, params.get("id").filter(|it| !it.is_empty()));
+    let report = exempt(Box::pin(import::begin(&app.host, &request, selection, id))).await?;
     tracing::info!(contents = %request.summary.counts, request.overwrite, "restoring a backup");
-    Ok(Json(RestoreReport::default()))
+    Ok(Json(report))
+}
+
+async fn record_restore(
+    State(app): State<Arc<App>>,
+    body: JsonObject,
+) -> Result<Json<RestoreState>, Problem> {
+    let state: RestoreState = body.read("the state that /v1/restore has returned")?;
+    state::update(app.host.node(), state.clone()).await.map(|()| Json(state))
+}
+
+async fn end_restore(
+    State(app): State<Arc<App>>,
+    params: Params,
+) -> Result<Json<RestoreState>, Problem> {
+    let if_paused = params.flag("if_paused")?.unwrap_or(false);
+    state::end(app.host.node(), params.get("id"), if_paused).await.map(Json)
 }
 
 async fn restore_records(
@@ -58,9 +84,9 @@ async fn restore_records(
 ) -> Result<Json<RestoreReport>, Problem> {
     let gap = params.number("sequence_gap", &(0..=u32::MAX))?;
     let replace = match params.get("replace") {
-        None => import::Replace::None,
-        Some("all") => import::Replace::All,
-        Some("all_but_first") => import::Replace::AllButFirst,
+        None => Replace::None,
+        Some("all") => Replace::All,
+        Some("all_but_first") => Replace::AllButFirst,
         Some(other) => {
             let detail = format!("replace must be all or all_but_first, not {other:?}");
             return Err(Problem::bad_input("replace", other, "all or all_but_first", detail));
@@ -73,6 +99,7 @@ async fn restore_records(
     if records.is_empty() {
         return Err(invalid("the body is empty".to_owned()));
     }
-    let written = import::write(&app.host, records, gap.unwrap_or(0).into(), replace).await;
+    let written =
+        exempt(Box::pin(import::write(&app.host, records, gap.unwrap_or(0).into(), replace))).await;
     written.map(Json).map_err(|problem| problem.with_outcome(Outcome::Unknown, &Advice::Retry))
 }

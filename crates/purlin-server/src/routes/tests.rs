@@ -178,7 +178,7 @@ fn operator_routes_need_the_admin_token() {
     let endpoints = all(Module::new()).handlers.into_iter().map(|(endpoint, _)| endpoint);
     let endpoints =
         endpoints.filter(|it| prefixes.iter().any(|prefix| it.path.starts_with(prefix)));
-    assert_eq!(endpoints.map(|it| Access::from(it.access)).collect::<Vec<_>>(), [Access::Admin; 5]);
+    assert_eq!(endpoints.map(|it| Access::from(it.access)).collect::<Vec<_>>(), [Access::Admin; 7]);
 }
 
 #[test]
@@ -218,12 +218,20 @@ async fn a_restored_sequence_skips_its_gap_only_once() {
     let sequence = |api: &TestApi| api.node.coordinator().unwrap().sequence("orders");
     let host = |api: &TestApi| crate::host::NodeAdapter::new(api.node.clone());
     sequence(&source).take(7).await.unwrap();
-    let chunks = Snapshot::take(&host(&source)).await.unwrap().into_chunks();
+    let chunks = Snapshot::take(&host(&source), Default::default(), false, None)
+        .await
+        .unwrap()
+        .into_chunks();
     let backup = Backup::parse(chunks.flatten().collect()).unwrap();
     for batch in [backup.data.clone(), backup.data].concat() {
-        import::write(&host(&target), decode_records(batch).unwrap(), 100, import::Replace::All)
-            .await
-            .unwrap();
+        import::write(
+            &host(&target),
+            decode_records(batch).unwrap(),
+            100,
+            crate::backup::crdts::Replace::All,
+        )
+        .await
+        .unwrap();
     }
     assert_eq!(sequence(&target).next().await.unwrap(), 108);
     source.node.shutdown().await;

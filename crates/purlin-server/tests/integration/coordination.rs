@@ -389,10 +389,13 @@ async fn a_watch_that_resumes_after_the_current_revision_reports_a_gap() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = TestCluster::start_with_voters(1, 1, dir.path()).await;
     let foreign = (put(&cluster, 0, "a/1", "x").await + 1_000).to_string();
-    let mut watch = cluster.open_after(0, "/v1/kv-watch?prefix=a/", Some(&foreign)).await;
-    assert_eq!(watch.next().await.unwrap().name, "ready");
-    put(&cluster, 0, "a/2", "x").await;
-    assert_eq!(watch.next().await.unwrap().name, "gap");
-    assert_eq!(watch.next().await.unwrap().data["key"], "a/2");
+    let by_parameter = format!("/v1/kv-watch?prefix=a/&from={foreign}");
+    for (path, id) in [("/v1/kv-watch?prefix=a/", Some(&*foreign)), (&by_parameter, None)] {
+        let mut watch = cluster.open_after(0, path, id).await;
+        assert_eq!(watch.next().await.unwrap().name, "ready");
+        put(&cluster, 0, "a/2", "x").await;
+        assert_eq!(watch.next().await.unwrap().name, "gap");
+        assert_eq!(watch.next().await.unwrap().data["key"], "a/2");
+    }
     cluster.stop().await;
 }

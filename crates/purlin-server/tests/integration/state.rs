@@ -473,6 +473,23 @@ async fn the_type_parameter_selects_the_kind_of_a_new_value() {
         let (status, problem) = cluster.send(0, Method::POST, "/v1/texts/notes/today", body).await;
         assert_eq!((status.as_u16(), &problem["field"]), (422, &json!(field)), "{problem}");
     }
+    for (method, body) in [(Method::PUT, "tea"), (Method::POST, "{\"at\":0,\"delete\":1}")] {
+        let edit = async |version: &str| {
+            cluster
+                .send(
+                    0,
+                    method.clone(),
+                    &format!("/v1/texts/notes/today?if_version={version}"),
+                    body,
+                )
+                .await
+        };
+        let (status, problem) = edit("0").await;
+        assert_eq!((status.as_u16(), &problem["code"]), (409, &json!("version_mismatch")));
+        let version = problem["version"].as_str().unwrap();
+        assert_eq!([edit(version).await.0, edit(version).await.0], [200, 409]);
+    }
+    seen(&cluster, 1, "/v1/texts/notes/today", |_, it| it == "ea").await;
     let (status, problem) =
         cluster.send(0, Method::PUT, "/v1/texts/notes/today", vec![b'x'; (1 << 20) + 1]).await;
     assert_eq!((status.as_u16(), &problem["code"]), (413, &json!("too_large")), "{problem}");

@@ -227,6 +227,10 @@ async fn malformed_requests_change_nothing() {
         ("GET /users/row?key=1&read=fast", ""),
         ("GET /users/rows?where=age", ""),
         ("GET /users/rows?where=", ""),
+        ("GET /users/rows?where=age==3", ""),
+        ("GET /users/rows?where=age>=3x", ""),
+        ("PUT /users", r#"{"key": ["id"], "types": {"age": "integer"}}"#),
+        ("PUT /users", r#"{"key": ["id"], "types": {"age": "text"}}"#),
         ("GET /users/rows?after=x", ""),
         (r#"GET /users/rows?conditions=[{"field":"age"}]"#, ""),
         (r#"GET /users/rows?conditions=[{"field":"age","is":"~","value":1}]"#, ""),
@@ -306,6 +310,21 @@ async fn queries_filter_order_and_page() {
     assert_eq!(api.verdict("GET /users/rows?where=name=x", "").await, "422 needs_scan");
     let first = api.ok("GET /users/rows?limit=3", "").await;
     assert_eq!(api.ids(&format!("after={}", first["next"].as_str().unwrap())).await, json!([4, 5]));
+    api.cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_declared_type_is_reported_and_checked() {
+    let dir = tempfile::tempdir().unwrap();
+    let api = Api { cluster: TestCluster::start_with_voters(1, 1, dir.path()).await, _dir: dir };
+    api.ok("PUT /users", r#"{"key": ["id"], "types": {"id": "number"}}"#).await;
+    api.ok("PUT /users", USERS).await;
+    assert_eq!(api.ok("GET /users", "").await["types"], json!({"id": "number"}));
+    assert_eq!(api.verdict(PUT, r#"{"id": "1"}"#).await, "422 bad_input");
+    assert_eq!(api.transact(json!([put(json!({"id": "1"}))])).await, "422 bad_input at 0");
+    assert_eq!(api.verdict("GET /users/rows?where=id=one", "").await, "422 bad_input");
+    api.ok(PUT, r#"{"id": 1}"#).await;
+    assert_eq!(api.ids("where=id=1").await, json!([1]));
     api.cluster.stop().await;
 }
 
@@ -477,5 +496,46 @@ async fn the_rust_client_reads_and_writes_rows() {
     assert_eq!(adults.rows[0].as_str(), user(18).to_string());
     assert!(users.delete(&("a", 1)).await.unwrap());
     assert_eq!(users.info().await.unwrap().rows, 0);
+    api.cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_transaction_commits_its_jobs_and_events_with_the_rights_of_their_routes() {
+    let dir = tempfile::tempdir().unwrap();
+    let api = Api { cluster: TestCluster::start_with_voters(1, 1, dir.path()).await, _dir: dir };
+    api.ok("PUT /users", USERS).await;
+    let body = |condition: Value| {
+        let append =
+            json!([{"scope": "default", "events": [{"type": "Joined", "data": {"id": 1}}]}]);
+        let enqueue = json!([{"kind": "welcome", "args": {"id": 1}, "priority": 3}]);
+        json!({"operations": [condition, put(json!({"id": 1}))], "enqueue": enqueue, "append": append})
+    };
+    let absent = body(json!({"table": "users", "check": 1, "if_absent": true}));
+    let token = api.token("operate", "tables").await;
+    for field in ["enqueue", "append"] {
+        let mut one = absent.clone();
+        one[field] = json!([]);
+        assert_eq!(
+            api.verdict_as(&token, "POST -txn", &one.to_string()).await,
+            "403 grant_required"
+        );
+    }
+    assert_eq!(api.verdict("POST -txn", &absent.to_string()).await, "ok");
+    assert_eq!(api.verdict("POST -txn", &absent.to_string()).await, "409 version_mismatch at 0");
+    for line in ["GET /_outbox/rows", "GET /_outbox/watch?after=0", "GET /_outbox_dead/rows"] {
+        assert_eq!(api.verdict_as(&token, line, "").await, "403 grant_required", "{line}");
+    }
+    assert!(api.verdict("DELETE /_outbox_dead", "").await.starts_with("404"));
+    let is_empty =
+        async || (api.ok("GET /_outbox/rows", "").await["rows"] == json!([])).then_some(());
+    eventually("the outbox is empty", is_empty).await;
+    for (path, list, field, value) in [
+        ("jobs", "jobs", "priority", json!(3)),
+        ("eventstore/default/events", "events", "data", json!({"id": 1})),
+    ] {
+        let request = api.cluster.http.get(format!("{}/v1/{path}", api.cluster.url(0)));
+        let page: Value = request.bearer_auth(TOKEN).send().await.unwrap().json().await.unwrap();
+        assert!(page[list][0][field] == value && page[list][1].is_null(), "{page}");
+    }
     api.cluster.stop().await;
 }

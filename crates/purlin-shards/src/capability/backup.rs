@@ -1,20 +1,30 @@
 //! The stores' part of a backup. A page is a [`Piece`] in CBOR: format 1.
 //!
-//! Each shard is restored as it was at one moment. Locks, leases and their keys are omitted, because their
-//! holders do not survive a restore. Tables and events have their own parts, which follow.
+//! Locks, leases and their keys are omitted, because their holders do not survive a restore. Tables and events have their own parts, which follow.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
 
 use futures_util::stream;
 use minicbor::{Decode, Encode};
-use purlin_consensus::hosted::{decode_whole, encoded};
-use purlin_coordination::machine::shard::{Batch, Import};
-use purlin_host::{BackupError, BackupPart, BoxFuture, BoxStream, Host, Page};
+use purlin_consensus::{
+    LogTime,
+    hosted::{decode_whole, encoded},
+};
+use purlin_coordination::machine::shard::{self, Batch, Import, Position};
+use purlin_host::{
+    BackupError, BackupPart, BoxFuture, Host, Page, Pages,
+    contents::{Contents, Edit},
+    cut::{Cut, Source},
+    selection::Selection,
+};
 
 use crate::{
     Kind, ShardError, Shards,
     copy::{Reader, write},
-    layout::{Layout, StoreId},
+    layout::{KEY_PREFIX, Layout, StoreId},
     shards::Inner,
 };
 
@@ -35,23 +45,129 @@ enum Piece {
     Keys(#[n(0)] String, #[n(1)] Import),
 }
 
+/// Returns the part that holds the keys of `store`.
+fn part_of(store: &str) -> String {
+    format!("shards/{store}")
+}
+
+/// Whether the keys or the tables of `store` are selected.
+fn is_needed(selection: &Selection, store: &str, has_tables: bool) -> bool {
+    match has_tables {
+        true => selection.may_have(&format!("tables/{store}.")),
+        false => selection.has(&part_of(store)),
+    }
+}
+
+fn layouts_at(cut: &Cut) -> impl Iterator<Item = Layout> {
+    let records = cut.placement.iter().filter(|(key, _)| key.starts_with(KEY_PREFIX));
+    records.filter_map(|(_, json)| Layout::decode(json))
+}
+
+/// Lists the stores of one kind at a cut, each with the Raft groups of its shards.
+#[must_use]
+pub fn groups_at(cut: &Cut, kind: Kind) -> Vec<(String, Vec<String>)> {
+    let groups = |it: Layout| Some((it.id.name.clone(), it.groups(it.usable()?)));
+    layouts_at(cut).filter(|it| it.id.kind == kind).filter_map(groups).collect()
+}
+
+/// See [`ReadPage`](purlin_host::contents::ReadPage).
+pub fn read_page(page: Page, edit: &Edit, contents: &mut Contents) -> Result<Option<Page>, Page> {
+    let Some(piece) = decode(&page) else { return Err(page) };
+    let is_kept = match piece {
+        Piece::Store(name, has_tables, ..) => {
+            edit.target(&part_of(&name))
+                .filter(|_| !has_tables)
+                .inspect(|part| _ = contents.of(part));
+            // An empty store would tell its clients that the skipped keys do not exist.
+            edit.new_name.is_none()
+                && [&edit.selection, &edit.pending]
+                    .iter()
+                    .all(|it| is_needed(it, &name, has_tables))
+        }
+        Piece::Keys(name, keys) => edit.target(&part_of(&name)).is_some_and(|part| {
+            let tally = contents.of(&part);
+            for (key, entry) in
+                keys.entries.iter().filter_map(|(key, it)| Some((key, it.as_ref()?)))
+            {
+                tally.count("key", 1);
+                tally.list((key, &entry.value), entry.until.is_none());
+            }
+            true
+        }),
+    };
+    Ok(is_kept.then_some(page))
+}
+
+fn decode(page: &Page) -> Option<Piece> {
+    decode_whole(&page.bytes).ok().filter(|_| page.version == FORMAT)
+}
+
+/// The reader of one shard.
+enum Shard {
+    Live(Box<Reader>),
+    /// The name of its group, and where the next batch begins.
+    AtCut(String, Position),
+}
+
+impl Shard {
+    /// Returns the next batch, and whether it has passed the last key.
+    async fn next(&mut self, source: &Source) -> Result<(Batch, bool), ShardError> {
+        let (group, at, cut) = match (self, &source.cut) {
+            (Self::AtCut(group, at), Some(cut)) => (group, at, cut),
+            (Self::Live(reader), _) => {
+                return Ok((reader.next(None).await?, reader.has_all_keys()));
+            }
+            (Self::AtCut(..), None) => unreachable!("only a source with a cut has such shards"),
+        };
+        // A re-shard makes new shards the current ones after it has filled them, and before it opens them.
+        let request = shard::Export {
+            from: at.clone(),
+            leases_for: None,
+            if_retired: None,
+            if_filling: Some(true),
+        };
+        let store = cut.store(group).map_err(ShardError::Unavailable)?;
+        let answer = store.query(request.to_query()).await.map_err(ShardError::Unavailable)?;
+        let lost = || {
+            ShardError::Unavailable(format!(
+                "the shard {group} has lost its keys: see `purlin shards ls`"
+            ))
+        };
+        let mut batch: Batch = decode_whole(&answer).map_err(|_empty| lost())?;
+        *at = batch.next.take().ok_or_else(lost)?;
+        let idle = batch.now.unwrap_or_default().until(LogTime::from_millis(store.time_ms()));
+        let entries = batch.state.entries.iter_mut().filter_map(|(_, entry)| entry.as_mut());
+        for left in entries.filter_map(|entry| entry.until.as_mut()) {
+            *left = LogTime::ZERO.after(LogTime::ZERO.after(idle).until(*left));
+        }
+        Ok((batch, false))
+    }
+}
+
 #[derive(Default)]
 struct Export {
     /// `None` until the stores are listed.
     stores: Option<VecDeque<Arc<Layout>>>,
     /// The store whose keys are being read, its unread shards, and the greatest counters so far.
-    current: Option<(String, Vec<Reader>, Import)>,
+    current: Option<(String, Vec<Shard>, Import)>,
     late_batches: usize,
 }
 
 impl Export {
-    async fn next(&mut self, inner: &Inner) -> Result<Option<Piece>, ShardError> {
-        if let Some(piece) = self.next_keys().await? {
-            return Ok(Some(piece));
+    async fn next(&mut self, inner: &Inner, source: &Source) -> Result<Option<Piece>, ShardError> {
+        match self.next_keys(source).await {
+            Ok(None) => {}
+            Err(error) => source.omit(self.current.take().map(|it| part_of(&it.0)), error)?,
+            piece => return piece,
         }
-        let stores = match &mut self.stores {
-            Some(stores) => stores,
-            unlisted => {
+        let stores = match (&mut self.stores, &source.cut) {
+            (Some(stores), _) => stores,
+            (unlisted, Some(cut)) => {
+                let sorted =
+                    BTreeMap::from_iter(layouts_at(cut).map(|it| (it.id.clone(), Arc::new(it))));
+                unlisted.insert(sorted.into_values().collect())
+            }
+            (unlisted, None) => {
                 unlisted.insert(inner.current_table().await?.layouts.into_values().collect())
             }
         };
@@ -60,31 +176,40 @@ impl Export {
             else {
                 continue;
             };
-            if kind == Kind::Keys {
-                let readers = inner.coordinators(&layout, current)?.into_iter().map(Reader::new);
-                self.current = Some((name.clone(), readers.collect(), Import::default()));
+            if kind == Kind::Keys && source.selection.has(&part_of(&name)) {
+                let shards = match source.cut {
+                    Some(_) => Vec::from_iter(
+                        layout
+                            .groups(current)
+                            .into_iter()
+                            .map(|it| Shard::AtCut(it, Position::default())),
+                    ),
+                    None => Vec::from_iter(
+                        inner
+                            .coordinators(&layout, current)?
+                            .into_iter()
+                            .map(|it| Shard::Live(Box::new(Reader::new(it)))),
+                    ),
+                };
+                self.current = Some((name.clone(), shards, Import::default()));
             }
-            if kind != Kind::Events {
-                return Ok(Some(Piece::Store(
-                    name,
-                    kind == Kind::Tables,
-                    current.count(),
-                    layout.replicas,
-                )));
+            let has_tables = kind == Kind::Tables;
+            if kind != Kind::Events && is_needed(&source.selection, &name, has_tables) {
+                return Ok(Some(Piece::Store(name, has_tables, current.count(), layout.replicas)));
             }
         }
         Ok(None)
     }
 
-    async fn next_keys(&mut self) -> Result<Option<Piece>, ShardError> {
-        let Some((name, readers, counters)) = &mut self.current else { return Ok(None) };
-        while let Some(reader) = readers.last_mut() {
-            let mut keys = reader.next(None).await?.state;
-            self.late_batches = if reader.has_all_keys() { self.late_batches + 1 } else { 0 };
-            if reader.is_complete {
+    async fn next_keys(&mut self, source: &Source) -> Result<Option<Piece>, ShardError> {
+        let Some((name, shards, counters)) = &mut self.current else { return Ok(None) };
+        while let Some(shard) = shards.last_mut() {
+            let (Batch { state: mut keys, is_complete, .. }, is_late) = shard.next(source).await?;
+            self.late_batches = if is_late { self.late_batches + 1 } else { 0 };
+            if is_complete {
                 counters.revision = counters.revision.max(keys.revision);
                 counters.token = counters.token.max(keys.token);
-                (self.late_batches, _) = (0, readers.pop());
+                (self.late_batches, _) = (0, shards.pop());
             } else if self.late_batches > CATCH_UP_BATCHES {
                 return Err(ShardError::Unavailable(format!(
                     "the store {name} changes faster than it is read"
@@ -106,8 +231,12 @@ async fn restore(inner: &Arc<Inner>, piece: Piece) -> Result<(), ShardError> {
         Piece::Store(name, has_tables, count, replicas) => {
             let id = StoreId::checked(if has_tables { Kind::Tables } else { Kind::Keys }, &name)?;
             // A smaller cluster must be able to open the backup.
-            let found =
-                Box::pin(inner.create(&id, count, replicas.min(inner.default_replicas))).await?;
+            let (fitting, keys) =
+                (replicas.min(inner.default_replicas), StoreId::new(Kind::Keys, &name));
+            if has_tables && inner.find(&keys).await?.is_none() {
+                Box::pin(inner.create(&keys, count, fitting)).await?;
+            }
+            let found = Box::pin(inner.create(&id, count, fitting)).await?;
             if has_tables && found != count {
                 return Err(ShardError::Invalid(format!("{id} have {found} shards, not {count}")));
             }
@@ -142,23 +271,26 @@ fn convert(error: ShardError) -> BackupError {
 }
 
 impl BackupPart for Shards {
-    fn export<'a>(&'a self, _: &'a Host) -> BoxStream<'a, Result<Page, BackupError>> {
-        let Some(inner) = &self.0 else { return Box::pin(stream::empty()) };
-        Box::pin(stream::try_unfold(Export::default(), move |mut export| async move {
-            let next: BoxFuture<'_, _> = Box::pin(export.next(inner));
+    fn is_data(&self, page: &Page) -> bool {
+        matches!(decode(page), Some(Piece::Keys(_, keys)) if !keys.entries.is_empty())
+    }
+
+    fn export<'a>(&'a self, _: &'a Host) -> Pages<'a> {
+        self.export_from(Source::live()).expect("this part reads any source")
+    }
+
+    fn export_from<'a>(&'a self, source: &'a Source) -> Option<Pages<'a>> {
+        let Some(inner) = &self.0 else { return Some(Box::pin(stream::empty())) };
+        Some(Box::pin(stream::try_unfold(Export::default(), move |mut export| async move {
+            let next: BoxFuture<'_, _> = Box::pin(export.next(inner, source));
             let piece = next.await.map_err(convert)?;
             Ok(piece.map(|piece| (Page::new(FORMAT, encoded(&piece)), export)))
-        }))
+        })))
     }
 
     fn restore<'a>(&'a self, _: &'a Host, page: Page) -> BoxFuture<'a, Result<(), BackupError>> {
         Box::pin(async move {
-            let Some(piece) = decode_whole(&page.bytes).ok().filter(|_| page.version == FORMAT)
-            else {
-                let text =
-                    format!("a page of format {} is damaged or from a newer release", page.version);
-                return Err(BackupError::Refused(text));
-            };
+            let piece = decode(&page).ok_or_else(|| BackupError::unreadable(&page))?;
             restore(self.inner().map_err(convert)?, piece).await.map_err(convert)
         })
     }

@@ -1,21 +1,20 @@
 //! Follows the changes of several shards.
 
-use std::{collections::VecDeque, fmt};
+use std::fmt;
 
-use futures_util::{
-    StreamExt as _,
-    stream::{self, BoxStream, SelectAll},
-};
 use purlin_coordination::{
     client::KvError,
     machine::{Change, Compacted},
 };
-use purlin_services::{Follow, error::CommandError, validate};
+use purlin_services::{
+    Follow,
+    error::CommandError,
+    feed::{self, Reader},
+    validate,
+};
 
-use super::{Cursor, Failure as _, Store, is_resharding};
+use super::{Cursor, Store, StoreFeed};
 use crate::{Kind, layout::StoreId};
-
-type Revision = (u32, Result<Vec<Change>, KvError>);
 
 /// The changes of a store's keys.
 ///
@@ -23,12 +22,9 @@ type Revision = (u32, Result<Vec<Change>, KvError>);
 /// Each change is delivered once, in the order of its shard. Different shards have no common order. A
 /// shard without a majority delivers nothing new, and does not delay the others.
 pub struct Watch {
-    store: Store,
-    shards: SelectAll<BoxStream<'static, Revision>>,
+    reader: Reader<StoreFeed>,
     /// The revisions that were delivered whole.
     cursor: Cursor,
-    /// The rest of a revision, and its shard.
-    pending: (u32, VecDeque<Change>),
     failure: Option<KvError>,
 }
 
@@ -52,27 +48,16 @@ impl Store {
         if cursor.generation != routes.generation {
             return Err(lost(&cursor));
         }
-        let (covering, mut shards) = (routes.covering(prefix), SelectAll::new());
+        let covering = routes.covering(prefix);
         cursor.revisions.retain(|index, _| covering.contains(index));
-        for index in covering {
-            let Some(after) = cursor.revisions.get(&index) else {
-                let refused = validate::malformed("cursor", &cursor, "belongs to another prefix");
-                return Err(CommandError::from(refused).into());
-            };
-            let watch =
-                Box::pin(self.shard(&routes, index)?.kv().watch(prefix, Some(*after))).await?;
-            let revisions = stream::unfold(watch, move |mut watch| async move {
-                Some(((index, Box::pin(watch.next_revision()).await), watch))
-            });
-            shards.push(revisions.boxed());
+        if cursor.revisions.len() < covering.len() {
+            let refused = validate::malformed("cursor", &cursor, "belongs to another prefix");
+            return Err(CommandError::from(refused).into());
         }
-        Ok(Watch {
-            store: self.clone(),
-            shards,
-            cursor,
-            pending: (0, VecDeque::new()),
-            failure: None,
-        })
+        let (mut feed, start) =
+            (self.feed(prefix), feed::Cursor::new(None, cursor.revisions.clone()));
+        feed.open(&routes, &start)?;
+        Ok(Watch { reader: Reader::unchecked(feed, start), cursor, failure: None })
     }
 }
 
@@ -87,20 +72,14 @@ impl Watch {
     /// Safe: the next call returns any change that this call did not.
     #[purlin_macros::compiled_once]
     pub async fn next(&mut self) -> Result<Change, KvError> {
-        loop {
-            let (shard, changes) = &mut self.pending;
-            if let Some(change) = changes.pop_front() {
-                if changes.is_empty() {
-                    self.cursor.revisions.insert(*shard, change.revision);
-                }
-                return Ok(change);
-            }
-            self.failure.clone().map_or(Ok(()), Err)?;
-            match self.next_revision().await {
-                (shard, Ok(changes)) => self.pending = (shard, changes.into()),
-                (_, Err(error)) => self.failure = Some(error),
-            }
-        }
+        self.failure.clone().map_or(Ok(()), Err)?;
+        let change = self.reader.next().await.map_err(|error| {
+            let error = error.or_gap(|_| lost(&self.cursor));
+            self.failure.insert(error).clone()
+        })?;
+        let (shard, revision) = self.reader.place();
+        self.cursor.revisions.insert(shard, revision.min(change.revision));
+        Ok(change)
     }
 
     /// Returns the cursor at which a new watch resumes without missing a change. If this watch has
@@ -108,24 +87,6 @@ impl Watch {
     #[must_use]
     pub fn cursor(&self) -> &Cursor {
         &self.cursor
-    }
-
-    async fn next_revision(&mut self) -> Revision {
-        let (store, generation) = (&self.store, self.cursor.generation);
-        let mut changes = store.inner.directory.subscribe();
-        let replaced = changes.wait_for(|now| {
-            now.routes.get(store.name()).is_none_or(|routes| routes.generation != generation)
-        });
-        let next = tokio::select! {
-            biased;
-            () = async { replaced.await.map(drop).unwrap_or(()) } => None,
-            next = self.shards.next() => next,
-        };
-        let is_retired =
-            |it: &Revision| it.1.as_ref().is_err_and(|it| it.of_group().is_some_and(is_resharding));
-        next.filter(|it| !is_retired(it)).unwrap_or_else(|| {
-            (0, Err(store.routes().map_or_else(KvError::from, |_| lost(&self.cursor))))
-        })
     }
 }
 
@@ -144,6 +105,6 @@ impl Follow for Watch {
 
 impl fmt::Debug for Watch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "watch of {:?} at {}", self.store, self.cursor)
+        write!(f, "watch at {}", self.cursor)
     }
 }

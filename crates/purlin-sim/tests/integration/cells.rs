@@ -11,7 +11,6 @@ use purlin::{
     coordination::catalogue::Autopilot,
     core::Outcome,
     events::{NewEvent, Query},
-    host::{BackupPart, Page},
     net::Method,
     pubsub::Publication,
     replica::{Flag, Reason},
@@ -53,7 +52,7 @@ pub(crate) fn export(world: &mut World, hosts: &[&str], export: &Export) {
     }
 }
 
-fn wait(world: &mut World, time: Duration) {
+pub(crate) fn wait(world: &mut World, time: Duration) {
     world.run_for(time).unwrap();
 }
 
@@ -539,6 +538,37 @@ fn a_call_goes_to_the_home_or_the_nearest_cell_that_exports_its_method() {
 }
 
 #[test]
+fn a_call_between_releases_keeps_its_meaning_or_is_refused() {
+    #[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+    struct Old {
+        payer: u32,
+        cents: u32,
+    }
+    #[derive(serde::Serialize, serde::Deserialize)]
+    struct New {
+        cents: i16,
+        payer: u32,
+    }
+    let mut world = federation(&["a1"]);
+    let double = async |_, New { cents, payer }| Ok(New { cents: 2 * cents, payer });
+    world.at("a1", move |node| node.cells().serve(Method::new("pay"), double)).unwrap().unwrap();
+    export(&mut world, &HOSTS, &Export::method("pay"));
+    wait(&mut world, secs(20));
+    let mut pay = |cents| {
+        let call = async move |node: Node| {
+            node.cells().call(Route::Nearest, Method::new("pay"), &Old { payer: 7, cents }).await
+        };
+        world.on("b1", call).unwrap()
+    };
+    assert_eq!(pay(501).ok(), Some(Old { payer: 7, cents: 1_002 }));
+    let refusal = pay(70_000).unwrap_err();
+    assert!(
+        refusal.outcome() == Outcome::NotDone && refusal.to_string().contains("New.cents"),
+        "{refusal}"
+    );
+}
+
+#[test]
 fn a_region_that_returns_after_a_forced_failover_is_fenced_and_reports_its_loss() {
     let mut world = federation(&["a1"]);
     on(&mut world, "a1", async |node| node.cells().set_home("t", "a").await);
@@ -648,70 +678,4 @@ fn a_tenant_that_is_created_again_in_a_stopped_cell_is_empty() {
     on(&mut world, "a1", async |node| node.cells().set_home("t", "b").await);
     world.run_for(secs(3)).unwrap().restart("b1").unwrap().run_for(secs(20)).unwrap();
     assert!(on(&mut world, "b1", async |node| node.cells().tenant("t").get("old").await).is_none());
-}
-
-/// Restores the first `count` pages of the cell `a`.
-fn restore_cell(world: &mut World, pages: &[Page], count: usize) {
-    let pages = Vec::from_iter(pages.iter().take(count).cloned());
-    let restore = async move |node: Node| {
-        for page in pages {
-            cells_part(&node).restore(node.host(), page).await.unwrap();
-        }
-    };
-    world.on("a1", restore).unwrap();
-}
-
-fn cells_part(node: &Node) -> &dyn BackupPart {
-    node.host().backup_parts().into_iter().find(|(name, _)| *name == "cells").unwrap().1
-}
-
-#[test]
-fn a_repeated_restore_completes_only_a_tenant_that_a_restore_has_begun() {
-    let mut world = federation(&["a1"]);
-    let place = async |node: Node| node.cells().place("acme", Some("a"), Some(&[])).await;
-    let remove = |world: &mut World| {
-        on(world, "a1", async |node| node.cells().remove("acme").await);
-        wait(world, secs(5));
-    };
-    let put = async |node: Node| node.cells().tenant("acme").put("last", "new").await;
-    let last = |world: &mut World| {
-        let get = async |node: Node| node.cells().tenant("acme").get("last").await;
-        on(world, "a1", get).map(|it| it.value.len())
-    };
-    on(&mut world, "a1", place);
-    for key in (0..8).map(|it: u8| it.to_string()).chain(["last".to_owned()]) {
-        on(&mut world, "a1", async move |node| {
-            node.cells().tenant("acme").put(&key, vec![0; 60_000]).await
-        });
-    }
-    let export = async |node: Node| {
-        let (mut stream, mut pages) = (cells_part(&node).export(node.host()), Vec::new());
-        while let Some(page) = std::future::poll_fn(|cx| stream.as_mut().poll_next(cx)).await {
-            pages.push(page.unwrap());
-        }
-        pages
-    };
-    let pages = world.on("a1", export).unwrap();
-    for interrupted_after in [0, 1, 2] {
-        remove(&mut world);
-        if interrupted_after == 0 {
-            on(&mut world, "a1", place);
-        }
-        restore_cell(&mut world, &pages, interrupted_after);
-        wait(world.crash("a1").restart("a1").unwrap(), secs(15));
-        assert_eq!(last(&mut world), None);
-        restore_cell(&mut world, &pages, pages.len());
-        assert_eq!(last(&mut world), Some(60_000));
-    }
-    on(&mut world, "a1", put);
-    restore_cell(&mut world, &pages, pages.len());
-    assert_eq!(last(&mut world), Some(3), "a completed tenant keeps its later writes");
-
-    remove(&mut world);
-    restore_cell(&mut world, &pages, 2);
-    remove(&mut world);
-    on(&mut world, "a1", place);
-    on(&mut world, "a1", put);
-    restore_cell(&mut world, &pages, pages.len());
-    assert_eq!(last(&mut world), Some(3), "so does one that was created again");
 }

@@ -3,9 +3,12 @@
 #![expect(clippy::unwrap_used, reason = "a failed set-up fails the test")]
 
 mod absent_members;
+mod caches;
 mod catalogue;
+mod cell_backups;
 mod cells;
 mod clock_jumps;
+mod cuts;
 mod damaged_copies;
 mod detectors;
 mod determinism;
@@ -25,6 +28,7 @@ mod lost_changes;
 mod lost_writes;
 mod network;
 mod nodes;
+mod outbox;
 mod overlay;
 mod pipelines;
 mod raft;

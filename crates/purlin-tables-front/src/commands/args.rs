@@ -9,6 +9,7 @@ use clap::{Arg, ArgAction, Args, Subcommand, ValueEnum};
 use encoding_rs::Encoding;
 use purlin_api::tables::RowCondition;
 use purlin_command::parsers::duration;
+use purlin_tables::ColumnType;
 
 use super::cell::Decimal;
 
@@ -36,14 +37,15 @@ pub(super) struct TableArgs {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Action {
-    /// Create a table, or add the indexes that it lacks
+    /// Create a table, or add the indexes and types that it lacks
     #[command(after_help = "\
 Examples:
   purlin table create people --key id --index city --unique email
-  purlin table create shop.items --key order,line --index product.name,price
+  purlin table create shop.items --key order,line --index product.name,price --type price=number
 
 A field may be a path into nested objects. The key cannot change later. A name is NAME or GROUP.NAME,
-and a transaction can span only the tables of one group.")]
+and a transaction can span only the tables of one group. A declared type is checked in writes,
+queries and imports. The exit code is 1 if a stored row has a value of another type.")]
     Create(CreateArgs),
     /// List the tables with their sizes and indexes
     #[command(after_help = "Examples:\n  purlin table ls\n  purlin table ls people --json")]
@@ -102,10 +104,11 @@ Examples:
   purlin table import people people.csv --type city=text
   purlin table export people - | purlin table import people -
 
-A file holds CSV with a header, JSON lines or a JSON array. The separator, the encoding and the type
-of each column are detected. The whole file is checked before any row is sent. A row replaces the
-row with the same key, so an import is safe to repeat. Exit code 3 means that only some rows were
-stored, and the message says which.")]
+A file holds CSV with a header, JSON lines or a JSON array. The separator and the encoding are
+detected. A column has the type that the table declares or stores. Otherwise its type is guessed and
+printed. The whole file is checked before any row is sent. A row replaces the row with the same key,
+so an import is safe to repeat. Exit code 3 means that only some rows were stored, and the message
+says which.")]
     Import(ImportArgs),
     /// Write all rows as CSV or JSON
     #[command(after_help = "\
@@ -181,6 +184,9 @@ pub(super) struct CreateArgs {
     /// Add an index that refuses two rows with the same values. Repeat it for more indexes
     #[arg(long, value_name = "FIELDS")]
     pub(super) unique: Vec<String>,
+    /// Declare a field as `text`, `number` or `boolean`; `any` removes its type. Repeat it for more fields
+    #[arg(long = "type", value_name = "FIELD=TYPE", value_parser = declared_type)]
+    pub(super) types: Vec<(String, String)>,
     /// Do not wait until the new indexes of an existing table are built
     #[arg(long)]
     pub(super) no_wait: bool,
@@ -313,7 +319,7 @@ pub(super) struct CsvOptions {
     /// CSV: read numbers such as 1,234.5 (point) or 1.234,5 (comma)
     #[arg(long, value_enum)]
     pub(super) decimal: Option<Decimal>,
-    /// CSV: read a column as `text` or as `number`. Repeat it for more columns
+    /// CSV: read a column as `text`, `number` or `boolean`. Repeat it for more columns
     #[arg(long = "type", value_name = "COLUMN=TYPE", value_parser = column_type)]
     pub(super) types: Vec<(String, ColumnType)>,
 }
@@ -360,14 +366,9 @@ impl Format {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ColumnType {
-    Text,
-    Number,
-}
-
 fn condition(text: &str) -> Result<String, &'static str> {
-    let expected = "expected FIELD=VALUE, or another comparison in quotes, such as 'age>=18'";
+    let expected = "expected FIELD=VALUE, or one of !=, <, <=, >, >= and ^= in quotes, such as 'age>=18'; \
+                    a value that begins with =, <, >, ~ or ' needs double quotes";
     RowCondition::parse(text).map(|_| text.to_owned()).ok_or(expected)
 }
 
@@ -385,9 +386,14 @@ fn separator(text: &str) -> Result<u8, &'static str> {
 }
 
 fn column_type(text: &str) -> Result<(String, ColumnType), &'static str> {
-    match text.rsplit_once('=') {
-        Some((name, "text")) => Ok((name.to_owned(), ColumnType::Text)),
-        Some((name, "number")) => Ok((name.to_owned(), ColumnType::Number)),
-        _ => Err("expected COLUMN=text or COLUMN=number"),
-    }
+    let parsed =
+        text.rsplit_once('=').and_then(|it| Some((it.0.to_owned(), ColumnType::parse(it.1)?)));
+    parsed.ok_or("expected COLUMN=text, COLUMN=number or COLUMN=boolean")
+}
+
+fn declared_type(text: &str) -> Result<(String, String), &'static str> {
+    let parsed =
+        text.rsplit_once('=').filter(|it| it.1 == "any" || ColumnType::parse(it.1).is_some());
+    let parsed = parsed.map(|(field, name)| (field.trim().to_owned(), name.to_owned()));
+    parsed.ok_or("expected FIELD=text, FIELD=number, FIELD=boolean or FIELD=any")
 }

@@ -3,6 +3,8 @@
 //! As in a spreadsheet, a leading apostrophe marks a cell as text. Import removes it only where export
 //! would have added it, so `'s-Hertogenbosch` stays unchanged.
 
+use std::borrow::Cow;
+
 use clap::ValueEnum;
 use serde_json::value::RawValue;
 
@@ -17,20 +19,36 @@ pub(super) enum Decimal {
 }
 
 /// Returns the JSON of a cell that holds a number, a boolean, an array or an object.
-pub(super) fn literal(cell: &str) -> Option<&str> {
+pub(super) fn literal(cell: &str) -> Option<Cow<'_, str>> {
     match cell {
-        "true" | "TRUE" => Some("true"),
-        "false" | "FALSE" => Some("false"),
-        _ => (is_number(cell) || cell.starts_with(['[', '{']) && is_json(cell)).then_some(cell),
+        "true" | "TRUE" => Some("true".into()),
+        "false" | "FALSE" => Some("false".into()),
+        _ if cell.starts_with(['[', '{']) => is_json(cell).then_some(cell.into()),
+        _ => Some(with_leading_zero(cell)).filter(|it| is_number(it)),
     }
 }
 
-/// Whether `cell` is a number as JSON writes it. `007`, `+49` and `.5` are not. Neither is `31e659`,
-/// which is beyond the range of a spreadsheet, and so is a code.
+/// Whether [`literal`] reads `cell` as a number.
+pub(super) fn is_numeric(cell: &str) -> bool {
+    is_number(&with_leading_zero(cell))
+}
+
+/// Completes `.097` and `-.5`, as statistics programs write them.
+fn with_leading_zero(cell: &str) -> Cow<'_, str> {
+    match cell.split_once('.') {
+        Some((sign @ ("" | "-"), fraction)) => format!("{sign}0.{fraction}").into(),
+        _ => cell.into(),
+    }
+}
+
+/// Whether `cell` is a number as JSON writes it. `007`, `+49` and `.5` are not. `31e659` counts as text,
+/// because no spreadsheet can hold that number. An export writes the number as `31e+659`.
 pub(super) fn is_number(cell: &str) -> bool {
     cell.starts_with(|it: char| it == '-' || it.is_ascii_digit())
         && is_json(cell)
-        && !(cell.contains(['e', 'E']) && cell.parse().is_ok_and(f64::is_infinite))
+        && !(cell.contains(['e', 'E'])
+            && !cell.contains('+')
+            && cell.parse().is_ok_and(f64::is_infinite))
 }
 
 fn is_json(cell: &str) -> bool {
@@ -39,6 +57,11 @@ fn is_json(cell: &str) -> bool {
 
 /// Returns the JSON of a number that may have separators between its thousands.
 pub(super) fn number(cell: &str, decimal: Decimal) -> Option<String> {
+    if decimal == Decimal::Point && is_number(cell) {
+        return Some(cell.to_owned());
+    }
+    // Spreadsheets write the minus sign of Unicode in some regions.
+    let cell = cell.replacen('−', "-", 1);
     let (mark, other) = match decimal {
         Decimal::Point => ('.', ','),
         Decimal::Comma => (',', '.'),
@@ -48,7 +71,8 @@ pub(super) fn number(cell: &str, decimal: Decimal) -> Option<String> {
     let first = groups[0].trim_start_matches('-');
     let is_group = |it: &&str| it.len() == 3 && it.bytes().all(|byte| byte.is_ascii_digit());
     let is_grouped = (1..=3).contains(&first.len()) && groups[1..].iter().all(is_group);
-    let json = groups.concat() + &fraction.replacen(mark, ".", 1);
+    let json =
+        with_leading_zero(&(groups.concat() + &fraction.replacen(mark, ".", 1))).into_owned();
     ((groups.len() == 1 || is_grouped) && is_number(&json)).then_some(json)
 }
 

@@ -1,8 +1,10 @@
 //! `purlin table import`. It reads the file several times, and writes only during the last pass.
 //!
 //! - `input`: the file and its encoding
-//! - `records`, `header`, `columns`: the cells, names and types of a CSV file
-//! - `check`: the size, key and unique values of each row
+//! - `known`: the names and types of the table's fields
+//! - `records`, `header`: the cells and names of a CSV file
+//! - `survey`, `kind`, `columns`: the types of its columns, and its rows
+//! - `check`: the size, types, key and unique values of each row
 //! - `upload`: the transactions
 //!
 //! Errors are texts that begin with the line, if the cause has one.
@@ -11,7 +13,10 @@ mod check;
 mod columns;
 mod header;
 mod input;
+mod kind;
+mod known;
 mod records;
+mod survey;
 #[cfg(test)]
 mod tests;
 mod upload;
@@ -27,15 +32,15 @@ use purlin_command::{
 };
 use serde_json::json;
 
-use self::{check::Checker, columns::Layout, header::KnownFields, input::Input, upload::Uploader};
+use self::{check::Checker, columns::Layout, input::Input, known::KnownFields, upload::Uploader};
 use super::{
     args::{CsvOptions, Format, ImportArgs},
     json,
     tables::info,
 };
 
-/// The number of stored rows whose field names and types guide the reading of a CSV file.
-const SAMPLE_ROWS: u32 = 100;
+/// The number of rows at each end of the table whose field names and types guide the reading of a file.
+const SAMPLE_ROWS: u32 = 1_000;
 
 type Rows<'a> = Box<dyn Iterator<Item = Result<Object, String>> + 'a>;
 
@@ -45,7 +50,8 @@ pub(super) async fn import(
     output: &mut Output,
 ) -> CommandResult {
     let table = info(client, &args.name).await?;
-    let sample = client.call(api::Query::new(&args.name).limit(SAMPLE_ROWS), ()).await?.rows;
+    let sample = sample(client, &table).await?;
+    let known = KnownFields::new(&table, &sample);
     let is_stdin = args.file == Path::new("-");
     let name = if is_stdin { "standard input".to_owned() } else { args.file.display().to_string() };
     let unusable = |why: String| Failure::NotDone(format!("cannot import {name}: {why}"));
@@ -54,9 +60,8 @@ pub(super) async fn import(
     let mut notes = Vec::new();
     let input = Input::open(&args.file, args.encoding, &mut notes).map_err(unusable)?;
     let format = args.format.or_else(|| Format::of_extension(&args.file));
-    let source =
-        Source::new(input, format, &args.csv, &table, &sample, &mut notes).map_err(unusable)?;
-    let total = source.check(&table, &|| progress.inc(1), &mut notes).map_err(unusable)?;
+    let source = Source::new(input, format, &args.csv, &known, &mut notes).map_err(unusable)?;
+    let total = source.check(&known, &|| progress.inc(1), &mut notes).map_err(unusable)?;
     drop(progress);
     notes.iter().for_each(|note| output.note(note));
 
@@ -79,6 +84,18 @@ pub(super) async fn import(
     report(&json!({ "table": args.name, "imported": stored }), &line, output)
 }
 
+/// Reads the first and the last rows. It adds the last row of each index, which has a value unless all are null.
+async fn sample(client: &Client, table: &TableReport) -> Result<Vec<RawJson>, Failure> {
+    let query = || api::Query::new(&table.name).limit(SAMPLE_ROWS);
+    let api::RowPage { mut rows, next, .. } = client.call(query(), ()).await?;
+    let indexes = table.indexes.iter().filter(|it| it.state == "ready");
+    let last_values = indexes.map(|it| query().by(it.fields.join(",")).limit(1_u32));
+    for query in iter::once(query()).chain(last_values).filter(|_| next.is_some()) {
+        rows.extend(client.call(query.backward(true), ()).await?.rows);
+    }
+    Ok(rows)
+}
+
 /// A file whose format is known.
 struct Source {
     input: Input,
@@ -91,8 +108,7 @@ impl Source {
         input: Input,
         format: Option<Format>,
         options: &CsvOptions,
-        table: &TableReport,
-        sample: &[RawJson],
+        known: &KnownFields<'_>,
         notes: &mut Vec<String>,
     ) -> Result<Self, String> {
         // The export of an empty table as JSON lines is an empty file.
@@ -100,7 +116,7 @@ impl Source {
             return Err("it is empty".to_owned());
         }
         if !format.map_or_else(|| looks_like_json(&input.head), Format::is_json) {
-            let layout = Layout::detect(&input, options, &KnownFields::new(table, sample), notes)?;
+            let layout = Layout::detect(&input, options, known, notes)?;
             return Ok(Self { input, layout: Some(layout) });
         }
         if *options != CsvOptions::default() {
@@ -120,11 +136,11 @@ impl Source {
     /// Checks all rows, and returns their number.
     fn check(
         &self,
-        table: &TableReport,
+        known: &KnownFields<'_>,
         on_row: &dyn Fn(),
         notes: &mut Vec<String>,
     ) -> Result<u64, String> {
-        let mut checker = Checker::new(table);
+        let mut checker = Checker::new(known);
         for row in self.rows()? {
             checker.check(&row?)?;
             on_row();

@@ -35,7 +35,9 @@ pub(super) async fn create(
 ) -> CommandResult {
     let definition = TableDefinition::new(&split(&args.key));
     let definition = args.index.iter().fold(definition, |it, fields| it.index(&split(fields)));
-    let definition = args.unique.iter().fold(definition, |it, fields| it.unique(&split(fields)));
+    let mut definition =
+        args.unique.iter().fold(definition, |it, fields| it.unique(&split(fields)));
+    definition.types.extend(args.types.iter().cloned());
     let mut table = client.call(api::Create::new(&args.name), &definition).await?;
     for fields in args.index.iter().chain(&args.unique).filter(|_| !args.no_wait) {
         table = wait_for_index(client, table, &split(fields), output).await?;
@@ -108,6 +110,12 @@ pub(super) async fn list(
     } else {
         let lines: Vec<_> = tables.iter().flat_map(lines).collect();
         table(&["TABLE", "KEY", "ROWS", "SIZE", "INDEX", "STATE"], &lines, output)?;
+        let types =
+            tables.iter().flat_map(|it| &it.types).map(|(field, it)| format!("{field}={it}"));
+        match Vec::from_iter(types).join(", ") {
+            types if types.is_empty() => {}
+            types => output.line(&format!("types: {types}"))?,
+        }
     }
     match unavailable.join(", ") {
         groups if groups.is_empty() => Ok(()),

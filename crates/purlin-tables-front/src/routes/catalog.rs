@@ -1,15 +1,22 @@
 //! Lists, creates and removes tables and indexes.
 
+use std::collections::BTreeMap;
+
 use axum::{Json, extract::State, http::StatusCode};
 use purlin_api::tables::{self as api, IndexReport, TableDefinition, TableList, TableReport};
 use purlin_endpoint::Service;
 use purlin_handler::{Caller, Context, Module, Params, Problem, build, verbatim::Body};
-use purlin_tables::{Definition, IndexInfo, IndexState, TableError, TableInfo, TablesCapability};
+use purlin_tables::{
+    ColumnType, Definition, IndexInfo, IndexState, Table, TableError, TableInfo, TablesCapability,
+};
 
 use super::{
     TableRequest, is_reserved,
     problem::{absent, problem},
 };
+
+/// The new type of each listed field. `None` removes the type.
+type TypeChanges = BTreeMap<String, Option<ColumnType>>;
 
 pub(super) fn routes() -> Module {
     Module::new()
@@ -47,15 +54,33 @@ async fn create(
     for index in &body.indexes {
         definition = with_index(definition, &index.fields, index.unique);
     }
-    Box::pin(define(&request, &definition)).await
+    Box::pin(define(&request, &definition, &parse_types(&body.types)?)).await
+}
+
+fn parse_types(names: &BTreeMap<String, String>) -> Result<TypeChanges, Problem> {
+    let parse = |(field, name): (&String, &String)| match ColumnType::parse(name) {
+        None if name != "any" => {
+            let bound = "text, number, boolean or any";
+            let detail = format!("the type of {field:.130?} must be {bound}, not {name:.40?}");
+            Err(Problem::bad_input("types", name, bound, detail))
+        }
+        parsed => Ok((field.clone(), parsed)),
+    };
+    names.iter().map(parse).collect()
 }
 
 async fn info(request: TableRequest) -> Result<Json<TableReport>, Problem> {
-    Ok(Json(report(request.table().await?.info().await.map_err(problem)?)))
+    describe(&request.typed_table().await?).await.map_err(problem)
+}
+
+async fn describe(table: &Table<purlin_tables::Json>) -> Result<Json<TableReport>, TableError> {
+    let types =
+        table.column_types().map(|(field, it)| (field.to_owned(), it.to_string())).collect();
+    Ok(Json(build!(TableReport { types, ..report(table.info().await?) })))
 }
 
 async fn remove(request: TableRequest) -> Result<StatusCode, Problem> {
-    if is_reserved(&request.name) {
+    if is_reserved(&request.name) && request.name.rsplit('.').next() != Some("_outbox_dead") {
         let name = &request.name;
         return Err(problem(TableError::Invalid(format!(
             "cannot remove {name:.120}: Purlin needs it to refuse repeated and stale writes"
@@ -75,7 +100,8 @@ async fn remove(request: TableRequest) -> Result<StatusCode, Problem> {
 async fn add_index(request: TableRequest) -> Result<Json<TableReport>, Problem> {
     let (fields, is_unique) = (fields(&request)?, request.is_set("unique")?);
     let definition = Definition::new(&request.name, request.table().await?.key());
-    Box::pin(define(&request, &with_index(definition, &fields, is_unique))).await
+    Box::pin(define(&request, &with_index(definition, &fields, is_unique), &TypeChanges::new()))
+        .await
 }
 
 async fn remove_index(request: TableRequest) -> Result<StatusCode, Problem> {
@@ -98,8 +124,9 @@ fn with_index(definition: Definition, fields: &[String], is_unique: bool) -> Def
 async fn define(
     request: &TableRequest,
     definition: &Definition,
+    types: &TypeChanges,
 ) -> Result<Json<TableReport>, Problem> {
-    let table = request
+    let mut table = request
         .context
         .host()
         .service::<TablesCapability>()
@@ -109,7 +136,10 @@ async fn define(
         .map_err(problem)?;
     // The table exists now, so a failure to describe it must not say that nothing was done.
     let unknown = |error| problem(purlin_tables::StoreError::Unknown(format!("{error}")).into());
-    Ok(Json(report(table.info().await.map_err(unknown)?)))
+    if !types.is_empty() {
+        table = table.declare_types(types).await.map_err(problem)?;
+    }
+    describe(&table).await.map_err(unknown)
 }
 
 fn report(info: TableInfo) -> TableReport {

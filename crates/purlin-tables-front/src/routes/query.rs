@@ -7,14 +7,14 @@ use purlin_handler::{
 };
 use purlin_tables::{Comparison, Entry, Json, Query};
 
-use super::{TableRequest, fields::UniqueFields, problem::problem};
+use super::{TableRequest, fields::UniqueFields, problem::problem, value_types};
 
 const COMPARISONS: &str = "=, !=, <, <=, >, >= or ^=";
 
 pub(super) async fn page(request: TableRequest) -> Result<axum::Json<RowPage>, Problem> {
     let conditions = conditions(&request)?;
-    let mut query = request.table().await?.query().read(request.consistency()?);
-    query = conditions.iter().try_fold(query, with_condition)?;
+    let all = request.typed_table().await?.query().read(request.consistency()?);
+    let mut query = conditions.iter().try_fold(all.clone(), with_condition)?;
     if let Some(by) = request.text("by") {
         query = query.by(&by.split(',').collect::<Vec<_>>());
     }
@@ -25,6 +25,9 @@ pub(super) async fn page(request: TableRequest) -> Result<axum::Json<RowPage>, P
     query = if request.is_set("backward")? { query.backward() } else { query };
     query = if request.is_set("scan")? { query.scan() } else { query };
     let page = query.page().await.map_err(problem)?;
+    if page.rows.is_empty() && request.text("after").is_none() {
+        Box::pin(value_types::check(&all, &conditions)).await?;
+    }
     let (rows, metadata) =
         page.rows.iter().map(|it| (it.row.as_str().into(), metadata(it))).unzip();
     Ok(axum::Json(build!(RowPage { rows, metadata, next: page.next, revision: page.revision })))
@@ -43,7 +46,9 @@ fn conditions(request: &TableRequest) -> Result<Vec<RowCondition>, Problem> {
     let mut conditions: Vec<RowCondition> = parse("conditions", json)?;
     for typed in request.params.all("where") {
         let bound = format!("a field, then {COMPARISONS}, then a value");
-        let detail = format!("where must be {bound}, such as age>=18, not {typed:.120?}");
+        let detail = format!(
+            "where must be {bound}, such as age>=18, not {typed:.120?}; a value that begins with =, <, >, ~ or ' needs double quotes"
+        );
         let refusal = || Problem::bad_input("where", typed, &bound, detail);
         conditions.push(RowCondition::parse(typed).ok_or_else(refusal)?);
     }

@@ -104,7 +104,7 @@ async fn put(
         version: request.params.number("version", &(1..=u32::MAX))?,
     });
     let expected = expected(&options)?;
-    let write = write(&request.table().await?, &row, &options)?;
+    let write = write(&request.typed_table().await?, &row, &options)?;
     let revision = expected.into_iter().fold(write, Write::if_revision).await.map_err(problem)?;
     Ok(axum::Json(build!(RowWritten { revision })))
 }

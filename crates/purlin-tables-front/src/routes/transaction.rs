@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use axum::extract::State;
+use axum::{extract::State, http::HeaderMap};
 use purlin_api::tables::{RowOperation, TableCommit, TableFence, TableTransaction};
 use purlin_endpoint::Service;
 use purlin_handler::{
@@ -12,8 +12,9 @@ use purlin_handler::{
 use purlin_tables::{Json, Table, TableError, TablesCapability, Transaction, limits::WRITES_MAX};
 
 use super::{
+    outbox::{self, Effect},
     problem::{mismatch, problem},
-    require_writable, rows,
+    require_contents, require_writable, rows,
 };
 
 /// An operation with its table, and the key of its row.
@@ -40,6 +41,7 @@ impl From<TableError> for Refusal {
 pub(super) async fn transact(
     State(context): State<Context>,
     caller: Caller,
+    headers: HeaderMap,
     Body(body): Body<TableTransaction>,
 ) -> Result<axum::Json<TableCommit>, Problem> {
     admit(&caller, &body)?;
@@ -52,7 +54,8 @@ pub(super) async fn transact(
         }
         steps.push(Step::new(operation, &opened[name]).map_err(refuse)?);
     }
-    match Box::pin(tables.transact(|tx| apply(tx, &steps, body.fence.as_ref()))).await {
+    let effects = Box::pin(outbox::prepare(&context, &caller, &headers, &body)).await?;
+    match Box::pin(tables.transact(|tx| apply(tx, &steps, body.fence.as_ref(), &effects))).await {
         Ok(()) => {
             let written = body.operations.iter().filter(|it| it.check.is_none()).count() as u64;
             Ok(axum::Json(build!(TableCommit { written })))
@@ -73,6 +76,7 @@ fn admit(caller: &Caller, body: &TableTransaction) -> Result<(), Problem> {
     for (index, operation) in body.operations.iter().enumerate() {
         let refuse = |problem| at(index, operation, problem);
         caller.require(Service::Tables, &operation.table).map_err(refuse)?;
+        require_contents(caller, &operation.table).map_err(refuse)?;
         if operation.check.is_none() {
             require_writable(caller, &operation.table).map_err(refuse)?;
         }
@@ -87,6 +91,7 @@ async fn apply(
     tx: Transaction,
     steps: &[Step<'_>],
     fence: Option<&TableFence>,
+    effects: &[Effect],
 ) -> Result<(), Refusal> {
     if let Some((fence, first)) = fence.zip(steps.first()) {
         tx.fence(&first.table, &fence.name, fence.token).await?;
@@ -95,7 +100,7 @@ async fn apply(
         let refuse = |problem| Refusal::Operation(at(index, step.operation, problem));
         step.apply(&tx).await.map_err(refuse)?;
     }
-    Ok(())
+    Ok(effects.iter().try_for_each(|effect| effect(&tx))?)
 }
 
 impl<'a> Step<'a> {

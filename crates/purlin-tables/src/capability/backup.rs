@@ -1,28 +1,36 @@
 //! The tables' part of a backup. A page is a group's name and a [`Piece`] in postcard: format 1.
 //!
-//! Each page of rows follows the changes up to its moment. After the last, a group is therefore
+//! Without a cut, each page of rows follows the changes up to its moment. After the last, a group is therefore
 //! restored as it was at one revision. Indexes come last, because earlier states may have duplicates.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
     time::Duration,
 };
 
 use futures_util::stream;
-use purlin_host::{BackupError, BackupPart, BoxFuture, BoxStream, Host, Page};
+use purlin_host::{
+    BackupError, BackupPart, BoxFuture, Host, Page, Pages,
+    cut::{Pinning, Source},
+    selection::Selection,
+};
 use serde::{Deserialize, Serialize};
 
-use super::tail::{TailExport, TailPiece};
+use super::{
+    parts::{self, part_of},
+    tail::{TailExport, TailPiece},
+};
 use crate::{
     ChangeKind, Consistency, Definition, Json, StoreError, Table, TableError, Tables,
+    column_types::{ColumnTypes, TYPES_TABLE},
     definition::{as_shard, is_group},
     limits::{PAGE_ROWS_MAX, TTL_MAX},
     machine::{Changes, Command, Header, Question, Schema, Time, encode},
     store::{Freshness, Group},
 };
 
-const FORMAT: u32 = 1;
+pub(super) const FORMAT: u32 = 1;
 /// How far revisions jump if the clock is behind the backup. No group reaches this number without a jump.
 pub(super) const REVISION_GAP: u64 = 1 << 36;
 /// A transaction of a restore ends with the row that reaches this size.
@@ -31,21 +39,23 @@ const RESTORE_BYTES: usize = 256 << 10;
 const INDEXES_WITHIN: Duration = Duration::from_secs(5);
 
 #[derive(Serialize, Deserialize)]
-enum Piece {
+pub(super) enum Piece {
     /// The group's revision, and its tables without their indexes.
     Tables(u64, Vec<Definition>),
     Rows(Vec<Saved>),
     Indexes(Definition),
     Tail(TailPiece),
+    /// A table's declared types. They replace its row in `_types`, which a selection or a new name would lose.
+    Types(String, ColumnTypes),
 }
 
 #[derive(Serialize, Deserialize)]
-struct Saved {
-    table: String,
+pub(super) struct Saved {
+    pub(super) table: String,
     /// The row. If `version` is 0, this is the key of a deleted row.
-    json: String,
-    version: u32,
-    ttl_ms: Option<u64>,
+    pub(super) json: String,
+    pub(super) version: u32,
+    pub(super) ttl_ms: Option<u64>,
 }
 
 /// The export of one group.
@@ -65,6 +75,10 @@ struct Export {
 }
 
 impl Schema {
+    fn holds_types(&self) -> bool {
+        self.is_beside(TYPES_TABLE)
+    }
+
     /// It includes a failed index, so that the restored cluster has its alarm too.
     fn definition(&self, with_indexes: bool) -> Definition {
         let indexes = self.indexes.iter().filter(|_| with_indexes);
@@ -79,8 +93,12 @@ impl Schema {
 }
 
 impl Export {
-    async fn begin(group: Arc<Group>) -> Result<(Self, Vec<Piece>), TableError> {
-        let (schemas, revision) = group.schemas(&Question::List, Freshness::LATEST).await?;
+    async fn begin(
+        group: Arc<Group>,
+        selection: &Selection,
+    ) -> Result<(Self, Vec<Piece>), TableError> {
+        let (mut schemas, revision) = group.schemas(&Question::List, Freshness::LATEST).await?;
+        schemas.retain(|it| selection.has(&part_of(&it.name)) && !it.holds_types());
         let definitions: Vec<_> = schemas.iter().map(|it| it.definition(false)).collect();
         let first = (!schemas.is_empty()).then_some(Piece::Tables(revision, definitions));
         Ok((
@@ -152,7 +170,8 @@ impl Export {
         let (now, _) = self.group.schemas(&Question::List, Freshness::Monotonic).await?;
         // A table that was created meanwhile may have rows from the transactions that were copied.
         let is_new = |it: &&Schema| {
-            it.created <= self.copied && self.schemas.iter().all(|old| old.id != it.id)
+            (self.begun + 1..=self.copied).contains(&it.created)
+                && self.schemas.iter().all(|old| old.id != it.id)
         };
         let is_raised = |it: &&Schema| {
             self.schemas.iter().any(|old| old.id == it.id && old.version < it.version)
@@ -165,7 +184,16 @@ impl Export {
         }
         let indexed =
             self.schemas.iter().map(|it| it.definition(true)).filter(|it| !it.indexes.is_empty());
-        Ok(indexed.map(Piece::Indexes).collect())
+        let mut pieces = Vec::from_iter(indexed.map(Piece::Indexes));
+        if now.iter().any(Schema::holds_types) {
+            for schema in &self.schemas {
+                let table = Table::<Json>::new(Arc::clone(&self.group), schema.clone());
+                let types = table.read_types(Freshness::Monotonic).await?;
+                pieces
+                    .extend((!types.is_empty()).then(|| Piece::Types(schema.name.clone(), types)));
+            }
+        }
+        Ok(pieces)
     }
 }
 
@@ -179,36 +207,63 @@ struct Progress {
 }
 
 impl Progress {
-    async fn next(&mut self, tables: &Tables) -> Result<Option<Page>, TableError> {
+    async fn next(&mut self, tables: &Tables, source: &Source) -> Result<Option<Page>, TableError> {
         let groups = match &mut self.groups {
             Some(groups) => groups,
-            unlisted => unlisted.insert(tables.group_names().await?.into()),
+            unlisted
+                if !["tables/", "jobs/history", "pipelines"]
+                    .iter()
+                    .any(|it| source.selection.may_have(it)) =>
+            {
+                unlisted.insert(VecDeque::new())
+            }
+            unlisted => {
+                let names = tables.group_names().await?.into_iter();
+                unlisted.insert(names.filter(|it| parts::may_have(&source.selection, it)).collect())
+            }
         };
         while self.ready.is_empty() {
             let Some(name) = groups.front().cloned() else { return Ok(None) };
-            let pieces = match &mut self.current {
-                None => {
-                    let (export, pieces) = Export::begin(tables.open_group(&name)).await?;
-                    self.current = Some(export);
-                    pieces
-                }
-                Some(export) => match export.next_rows().await? {
-                    Some(rows) => Vec::from_iter((!rows.is_empty()).then_some(Piece::Rows(rows))),
-                    None => match export.next_tail(tables).await? {
-                        Some(piece) => vec![Piece::Tail(piece)],
-                        None => {
-                            let pieces = export.end().await?;
-                            (self.current, _) = (None, groups.pop_front());
-                            pieces
+            let pieces = match step(&mut self.current, tables, &name, &source.selection).await {
+                Ok(pieces) => pieces,
+                Err(error) => {
+                    let parts = match self.current.take() {
+                        Some(export) => {
+                            BTreeSet::from_iter(export.schemas.iter().map(|it| part_of(&it.name)))
                         }
-                    },
-                },
+                        None => parts::unread(&name, &source.selection),
+                    };
+                    source.omit(parts, error).map(|()| Vec::new())?
+                }
             };
+            if self.current.is_none() {
+                groups.pop_front();
+            }
             self.ready
                 .extend(pieces.iter().map(|piece| Page::new(FORMAT, encode(&(&name, piece)))));
         }
         Ok(self.ready.pop_front())
     }
+}
+
+/// Reads the next pieces of the group `name`. After its last, `current` is `None` again.
+async fn step(
+    current: &mut Option<Export>,
+    tables: &Tables,
+    name: &str,
+    selection: &Selection,
+) -> Result<Vec<Piece>, TableError> {
+    let Some(export) = current else {
+        let (export, pieces) = Export::begin(tables.open_group(name), selection).await?;
+        *current = Some(export);
+        return Ok(pieces);
+    };
+    if let Some(rows) = export.next_rows().await? {
+        return Ok(Vec::from_iter((!rows.is_empty()).then_some(Piece::Rows(rows))));
+    } else if let Some(piece) = export.next_tail(tables).await? {
+        return Ok(vec![Piece::Tail(piece)]);
+    }
+    export.end().await.inspect(|_| *current = None)
 }
 
 async fn restore(tables: &Tables, group: &str, piece: Piece) -> Result<(), TableError> {
@@ -221,8 +276,10 @@ async fn restore(tables: &Tables, group: &str, piece: Piece) -> Result<(), Table
                     break;
                 }
             }
-            let floor = tables.inner.clock.wall().counter_after_gap(revision, REVISION_GAP);
-            group.execute(&Command::Raise(floor)).await?;
+            if revision > 0 {
+                let floor = tables.inner.clock.wall().counter_after_gap(revision, REVISION_GAP);
+                group.execute(&Command::Raise(floor)).await?;
+            }
             for definition in definitions {
                 Table::define(Arc::clone(&group), definition).await?;
             }
@@ -233,7 +290,7 @@ async fn restore(tables: &Tables, group: &str, piece: Piece) -> Result<(), Table
                 if !opened.contains_key(&saved.table) {
                     opened.insert(
                         saved.table.clone(),
-                        tables.table_with(&saved.table, Consistency::Leased).await?,
+                        tables.find(&saved.table, Consistency::Leased).await?,
                     );
                 }
             }
@@ -253,6 +310,10 @@ async fn restore(tables: &Tables, group: &str, piece: Piece) -> Result<(), Table
             }
         }
         Piece::Tail(piece) => Box::pin(piece.restore(tables)).await?,
+        Piece::Types(table, types) => {
+            let table = tables.find(&table, Consistency::Leased).await?;
+            table.update_types(&|_| Ok(types.clone())).await?;
+        }
         Piece::Indexes(definition) => {
             let table = tables.create_reserved(&definition).await?;
             // A build that stops raises an alarm.
@@ -292,9 +353,18 @@ fn convert(error: TableError) -> BackupError {
 }
 
 impl BackupPart for Tables {
-    fn export<'a>(&'a self, _: &'a Host) -> BoxStream<'a, Result<Page, BackupError>> {
-        Box::pin(stream::try_unfold(Progress::default(), move |mut progress| async move {
-            let next: BoxFuture<'_, _> = Box::pin(progress.next(self));
+    fn pin(&self) -> Pinning<'_> {
+        Box::pin(async { Ok(Vec::from_iter(Box::pin(self.pin_embedded()).await)) })
+    }
+
+    fn export<'a>(&'a self, _: &'a Host) -> Pages<'a> {
+        self.export_from(Source::live()).expect("this part reads any source")
+    }
+
+    fn export_from<'a>(&'a self, source: &'a Source) -> Option<Pages<'a>> {
+        Some(Box::pin(stream::try_unfold(Progress::default(), move |mut progress| async move {
+            let tables = self.at(source);
+            let next: BoxFuture<'_, _> = Box::pin(progress.next(&tables, source));
             match next.await {
                 Ok(page) => Ok(page.map(|page| (page, progress))),
                 Err(error @ (TableError::Gap(_) | TableError::NotFound(_))) => {
@@ -304,7 +374,7 @@ impl BackupPart for Tables {
                 }
                 Err(error) => Err(convert(error)),
             }
-        }))
+        })))
     }
 
     fn restore<'a>(&'a self, _: &'a Host, page: Page) -> BoxFuture<'a, Result<(), BackupError>> {
@@ -313,9 +383,7 @@ impl BackupPart for Tables {
             let Some((group, piece)) = decoded.filter(|(name, _)| {
                 page.version == FORMAT && is_group(as_shard(name).map_or(name, |it| it.0))
             }) else {
-                let text =
-                    format!("a page of format {} is damaged or from a newer release", page.version);
-                return Err(BackupError::Refused(text));
+                return Err(BackupError::unreadable(&page));
             };
             Box::pin(restore(self, &group, piece)).await.map_err(convert)
         })

@@ -11,6 +11,7 @@ use crate::{
     Consistency, IndexState, Tables,
     definition::as_shard,
     machine::{Question, Schema},
+    outbox::DEAD_LETTERS,
     store::{Freshness, Group, Store},
 };
 
@@ -19,7 +20,7 @@ const LOCAL_WITHIN: Duration = Duration::from_millis(400);
 /// The collecting node of a review waits 2 s for a member, and 5 s for itself.
 const MEMBER_WITHIN: Duration = Duration::from_millis(1_500);
 const COLLECTOR_WITHIN: Duration = Duration::from_secs(4);
-/// The most alarms and facts about the indexes of one group.
+/// The most alarms and facts about the indexes or outboxes of one group.
 const INDEXES_MAX: usize = 16;
 
 /// A group with its tables, or its error. It has neither if it did not answer in time.
@@ -52,9 +53,22 @@ fn stopped_indexes(schemas: &[Schema]) -> Vec<String> {
     stopped
 }
 
+fn dead_letters(schemas: &[Schema]) -> impl Iterator<Item = Alarm> {
+    let dead = schemas.iter().filter(|it| it.rows > 0 && it.is_beside(DEAD_LETTERS));
+    dead.take(INDEXES_MAX).map(|Schema { name, rows, .. }| {
+        let text = format!(
+            "refused jobs or events of transactions: {rows}; see `purlin table query '{name}'`"
+        );
+        Alarm::warning("table_outbox", text)
+    })
+}
+
 /// Raft has its own alarms for a group without a majority.
 pub(super) async fn alarms(tables: &Tables) -> Vec<Alarm> {
-    let mut alarms = Vec::new();
+    let problems = tables.inner.outboxes.problems.lock().clone().into_iter().take(INDEXES_MAX);
+    let waits =
+        |(name, why)| Alarm::error("table_outbox", format!("the rows of {name} wait: {why}"));
+    let mut alarms = Vec::from_iter(problems.map(waits));
     for (group, measured) in measure(tables, Consistency::Stale, LOCAL_WITHIN).await {
         if let Some(why) =
             group.damage().filter(|_| matches!(group.store.get(), Some(Store::Embedded(_))))
@@ -68,14 +82,13 @@ pub(super) async fn alarms(tables: &Tables) -> Vec<Alarm> {
         let unopened =
             || group.store.get().is_none().then(|| Err("it has not opened yet".to_owned()));
         match measured.or_else(unopened) {
-            Some(Ok(schemas)) => alarms.extend(stopped_indexes(&schemas).into_iter().map(|text| {
-                let alarm = Alarm::warning("table_index", text);
-                if tables.inner.kind == StoreKind::Embedded {
-                    alarm
-                } else {
-                    alarm.cluster_wide(None)
-                }
-            })),
+            Some(Ok(schemas)) => {
+                let indexes = stopped_indexes(&schemas).into_iter();
+                let indexes = indexes.map(|text| Alarm::warning("table_index", text));
+                let is_shared = tables.inner.kind != StoreKind::Embedded;
+                let found = indexes.chain(dead_letters(&schemas));
+                alarms.extend(found.map(|it| if is_shared { it.cluster_wide(None) } else { it }));
+            }
             Some(Err(why)) => {
                 let text = format!("the group {} of tables does not answer: {why}", group.name);
                 alarms.push(Alarm::error("table_store", text));

@@ -49,7 +49,7 @@ struct TailChange {
 /// One page of a tail in a backup. The last has no changes.
 #[derive(Serialize, Deserialize)]
 pub(super) struct TailPiece {
-    table: String,
+    pub(super) table: String,
     /// The group's revision when its export began.
     begun: u64,
     after: u64,

@@ -12,7 +12,7 @@ use purlin_backend::StoreError;
 use purlin_core::{Clock, watch};
 use purlin_host::DataDir;
 use purlin_rows::{Checkpoint, Fault, Label, RowFile, Rows, Scrub};
-use purlin_store::Pace;
+use purlin_store::{Pace, hold::Hold};
 use tokio::{
     sync::{Notify, mpsc, oneshot},
     time::{Instant, sleep, sleep_until, timeout},
@@ -48,8 +48,10 @@ type Waiting = (Vec<u8>, oneshot::Sender<Result<Bytes, StoreError>>);
 pub(crate) struct Embedded {
     newest: watch::Receiver<Arc<Rows>>,
     queue: mpsc::Sender<Waiting>,
-    pace: Pace,
+    pub(super) pace: Pace,
     damage: Damage,
+    pub(super) hold: Arc<Hold>,
+    pub(crate) data: std::sync::Weak<DataDir>,
 }
 
 /// The task that owns the file.
@@ -67,6 +69,9 @@ struct Writer {
     /// The next step of the scrub, and when it is due.
     scrub: (Scrub, Instant),
     damage: Damage,
+    hold: Arc<Hold>,
+    /// The number of checkpoints that were made visible, which is the position for a cut.
+    published: u64,
 }
 
 impl Drop for Writer {
@@ -132,9 +137,15 @@ impl Embedded {
             // A node that restarts more often than the period must still be scrubbed.
             scrub: (Scrub::default(), Instant::now() + scrub_every / 24),
             damage: Damage::default(),
+            hold: Arc::default(),
+            published: 0,
         };
-        let damage = Arc::clone(&writer.damage);
-        Ok((Self { newest: receiver, queue, pace, damage }, Box::pin(writer.run(commands))))
+        let (damage, hold) = (Arc::clone(&writer.damage), Arc::clone(&writer.hold));
+        let data = Arc::downgrade(&writer.data);
+        Ok((
+            Self { newest: receiver, queue, pace, damage, hold, data },
+            Box::pin(writer.run(commands)),
+        ))
     }
 
     pub(super) async fn execute(&self, command: Vec<u8>) -> Result<Bytes, StoreError> {
@@ -148,8 +159,11 @@ impl Embedded {
     }
 
     pub(super) fn local<T>(&self, read: impl FnOnce(&Rows) -> T) -> Result<T, StoreError> {
-        let rows = Arc::clone(&self.newest.borrow());
-        read_checked(&rows, read)
+        read_checked(&self.newest(), read)
+    }
+
+    pub(super) fn newest(&self) -> Arc<Rows> {
+        Arc::clone(&self.newest.borrow())
     }
 
     pub(super) async fn ask(
@@ -164,16 +178,10 @@ impl Embedded {
         let mut late = std::pin::pin!(sleep(WAIT_MAX));
         loop {
             let (rows, question) = (Arc::clone(&newest.borrow_and_update()), encode(question));
-            let read = move || {
-                let question = postcard::from_bytes(&question).expect("it was just encoded");
-                read_checked(&rows, |rows| answer(rows, &question))
+            let ask = move |rows: &Rows| {
+                answer(rows, &postcard::from_bytes(&question).expect("it was just encoded"))
             };
-            let answer = match self.pace {
-                Pace::Sleeps(_) => read(),
-                Pace::Blocks => {
-                    tokio::task::spawn_blocking(read).await.unwrap_or(Err(StoreError::Closed))
-                }
-            }?;
+            let answer = read(rows, self.pace, ask).await?;
             if !waits || is_news(&answer) {
                 return Ok(answer?);
             }
@@ -188,6 +196,21 @@ impl Embedded {
     pub(super) fn damage(&self) -> Option<String> {
         let fault = self.newest.borrow().check().err();
         fault.map(|fault| fault.to_string()).or_else(|| self.damage.lock().clone())
+    }
+}
+
+/// Reads `rows` where the thread may block.
+pub(super) async fn read<T: Send + 'static>(
+    rows: Arc<Rows>,
+    pace: Pace,
+    read: impl FnOnce(&Rows) -> T + Send + 'static,
+) -> Result<T, StoreError> {
+    let checked = move || read_checked(&rows, read);
+    match pace {
+        Pace::Sleeps(_) => checked(),
+        Pace::Blocks => {
+            tokio::task::spawn_blocking(checked).await.unwrap_or(Err(StoreError::Closed))
+        }
     }
 }
 
@@ -286,11 +309,13 @@ impl Writer {
         });
         let stopped = || StoreError::Unknown("the write was interrupted".to_owned());
         let (base, due, replies) = written.await.ok_or_else(stopped)??;
-        self.publish(base, due);
+        self.publish(base, due).await;
         Ok(replies)
     }
 
-    fn publish(&mut self, base: Checkpoint, due: Option<u64>) {
+    async fn publish(&mut self, base: Checkpoint, due: Option<u64>) {
+        self.published += 1;
+        self.hold.enter(self.published).await;
         self.newest.send_replace(Arc::new(Rows::from(base.clone())));
         (self.base, self.due) = (base, due);
     }
@@ -304,7 +329,7 @@ impl Writer {
         sleep(RETRY_DELAY).await;
         self.base.file().close();
         match open_file(&self.data, &self.path, false).await {
-            Ok((base, state)) => self.publish(base, state.due),
+            Ok((base, state)) => self.publish(base, state.due).await,
             Err(_) => self.failed.notify_one(),
         }
     }

@@ -39,6 +39,7 @@ impl DiskMachine for TableMachine {
     const NAME: &'static str = "tables";
     const VERSION: u32 = 1;
     const COMPARES_STATE: bool = true;
+    const STRICT_COMMANDS: bool = false;
     type Command = ByteVec;
     type Reply = ByteVec;
 

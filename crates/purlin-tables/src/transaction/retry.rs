@@ -24,6 +24,11 @@ const CLAIM_MARGIN: Duration = Duration::from_millis(100);
 /// The pauses while another transaction has reserved a row.
 const RESERVED_POLL: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(20));
 
+tokio::task_local! {
+    /// The transaction whose body runs.
+    static ENCLOSING: Transaction;
+}
+
 /// The group's revision after a commit, and the number of rows that it has changed.
 type Written = (u64, u32);
 
@@ -61,12 +66,35 @@ where
     let mut retries = Retries::new(within);
     loop {
         let tx = retries.begin()?;
-        let result = timeout(retries.remaining(), body(tx.clone())).await;
+        let running = ENCLOSING.scope(tx.clone(), body(tx.clone()));
+        let result = timeout(retries.remaining(), running).await;
+        if matches!(result, Ok(Ok(_)))
+            && let Some(post) = tx.post_letters()
+            && timeout(retries.remaining(), post).await.is_err()
+        {
+            return Err(retries.timed_out().into());
+        }
         let attempt = tx.end();
         let Ok(result) = result else { return Err(retries.timed_out().into()) };
         if let Some(written) = Box::pin(retries.settle(attempt, result.is_ok())).await? {
             return result.map(|value| (value, written));
         }
+    }
+}
+
+/// Reports an `effect`, such as a job, if it happens in the body of a transaction. For Purlin's own crates.
+pub fn report_effect(effect: &'static str, instead: &str) {
+    static LOGGED: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
+    if ENCLOSING.try_with(|_| ()).is_err() {
+        return;
+    }
+    metrics::counter!("purlin_tables_outside_effects_total", "effect" => effect).increment(1);
+    if LOGGED.lock().insert(effect) {
+        tracing::warn!(
+            effect,
+            "the closure of a transaction makes a direct write, so each attempt repeats it, also one that does not \
+             commit: use `{instead}`"
+        );
     }
 }
 
@@ -83,6 +111,21 @@ fn count(outcome: &'static str) {
 }
 
 impl Transaction {
+    /// Refuses the commit of `inner` if it changes a row that this transaction has read. This one would conflict with
+    /// it, and repeat it in each attempt.
+    fn check_bypass(&self, inner: &Attempt) -> Result<(), TableError> {
+        let outer = self.0.lock();
+        let is_listed = |key: &[u8]| outer.listed_row(key).is_some();
+        let is_same_group =
+            outer.group.as_ref().zip(inner.group.as_ref()).is_some_and(|(a, b)| Arc::ptr_eq(a, b));
+        let conflicts = is_same_group
+            && inner.writes.keys().any(|key| outer.reads.contains_key(key) || is_listed(key));
+        drop(outer);
+        let text = "a write inside a transaction changes a row that the transaction has read: write it with `tx.put`, \
+                    `tx.delete` or `tx.write`";
+        self.record(if conflicts { Err(TableError::Invalid(text.to_owned())) } else { Ok(()) })
+    }
+
     /// A clone may outlive the attempt, and must then fail.
     fn end(self) -> Attempt {
         let ended = || {
@@ -151,12 +194,21 @@ impl Retries {
         };
         // After a failure the reads are only validated, because a stale one may have caused it.
         let commits = is_ok && failure.is_none() && !attempt.writes.is_empty();
+        if commits {
+            ENCLOSING.try_with(|outer| outer.check_bypass(&attempt)).unwrap_or(Ok(()))?;
+            report_effect("row", "tx.put");
+        }
         let reply = match attempt.group.clone().filter(|_| !is_unreachable) {
             Some(group) => {
                 self.send(&group, &attempt, commits).await.map(|reply| (reply, Some(group)))
             }
             None => Ok((Reply::Done(0, 0), None)),
         };
+        if let Some(outbox) =
+            attempt.outbox.take().filter(|_| matches!(reply, Ok((Reply::Done(..), _)) | Err(_)))
+        {
+            Arc::clone(&outbox.group).outboxes.wake(outbox);
+        }
         let is_unknown = |error: &TableError| error.outcome() == Outcome::Unknown;
         match reply
             .inspect_err(|error| count(if is_unknown(error) { "unknown" } else { "not_done" }))?

@@ -10,14 +10,15 @@ use super::{
     enqueue::Outbox,
     listing::fits_page,
     record::Job,
+    requests::SavedRequest,
     validate,
 };
 use crate::{
-    Command, JobId, JobState, JobView, KindSpec, QueryResult, QueueSettings, Refusal,
+    Command, JobId, JobState, JobView, KindSpec, Query, QueryResult, QueueSettings, Refusal,
     RefusalKind::{Conflict, Invalid},
     Reply,
     cbor::encode,
-    limits::TABLE_MAX,
+    limits::{PAGE_BYTES_MAX, TABLE_MAX},
 };
 
 const FORMAT: u32 = 1;
@@ -25,6 +26,8 @@ const FORMAT: u32 = 1;
 const TOKEN_MARGIN: u64 = 1 << 40;
 /// No real counter reaches this value, and a counter below it cannot overflow.
 const COUNTER_MAX: u64 = 1 << 62;
+/// The size after which a page takes no further request. On PostgreSQL, the load of each page writes a snapshot.
+const REQUESTS_BYTES: usize = 512 * 1024;
 
 /// The first page has the tables, and the following pages have the jobs in order of id.
 #[derive(Default, Encode, Decode)]
@@ -47,6 +50,9 @@ struct Page {
     /// skip this field.
     #[n(7)]
     kinds: Option<Vec<KindSpec>>,
+    /// Set only in the pages from [`Query::REQUESTS`] on. A load ignores them too.
+    #[n(8)]
+    requests: Option<Vec<SavedRequest>>,
 }
 
 #[derive(Encode, Decode)]
@@ -61,7 +67,21 @@ struct SavedJob {
     awaited: Vec<JobId>,
 }
 
+impl Query {
+    /// The cursor of [`Query::Backup`] at which the replies to recent requests begin. No page of jobs leads to it.
+    /// Read them only at a cut, because a reply without its job would lose that job.
+    #[doc(hidden)]
+    pub const REQUESTS: u64 = 1 << 63;
+}
+
 impl Command {
+    /// Returns the command that loads the backup page `page`, if that is a page of requests.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn load_requests(page: &[u8]) -> Option<Self> {
+        Some(Self::LoadRequests { replies: decode(page).ok()?.requests? })
+    }
+
     /// Returns a command after which all fencing tokens exceed `token`.
     ///
     /// It loads an empty backup page, which changes only the counter and which every release applies.
@@ -122,6 +142,9 @@ impl Page {
 
 impl Engine {
     pub(super) fn backup(&self, cursor: Option<JobId>) -> QueryResult {
+        if let Some(skipped) = cursor.and_then(|it| it.checked_sub(Query::REQUESTS)) {
+            return self.backup_requests(skipped);
+        }
         let header = Header { moves: None, ..self.header };
         let mut page = Page { header, is_first: cursor.is_none(), ..Page::default() };
         let mut rest = self.jobs.range(cursor.unwrap_or(0)..).map(|(_, job)| &**job).peekable();
@@ -137,12 +160,29 @@ impl Engine {
             page.kinds = Some(kinds.into_iter().filter_map(|it| self.kind(it).cloned()).collect());
         } else {
             let mut fits = fits_page(|job| job.bytes() + job.log_bytes());
-            while let Some(job) = rest.next_if(&mut fits) {
+            // A page must fit one batch, so a large job gets its own.
+            while let Some(job) = rest
+                .next_if(|job| fits(job) && (page.jobs.is_empty() || job.bytes() < PAGE_BYTES_MAX))
+            {
                 page.jobs.push(self.saved(job));
             }
         }
         let next = rest.next().map(|job| job.id);
         page.is_last = next.is_none();
+        QueryResult::Backup { page: page.encoded().into(), next }
+    }
+
+    fn backup_requests(&self, skipped: u64) -> QueryResult {
+        let mut rest = self.requests.iter().skip(usize::try_from(skipped).unwrap_or(usize::MAX));
+        let (mut saved, mut bytes) = (Vec::new(), 0);
+        while bytes < REQUESTS_BYTES
+            && let Some((hash, reply)) = rest.next()
+        {
+            bytes += size_of_val(&hash) + reply.len();
+            saved.push((hash.to_be_bytes().into(), reply.to_vec().into()));
+        }
+        let next = rest.next().map(|_| Query::REQUESTS + skipped + saved.len() as u64);
+        let page = Page { requests: Some(saved), ..Page::default() };
         QueryResult::Backup { page: page.encoded().into(), next }
     }
 
@@ -254,8 +294,8 @@ impl Engine {
     }
 }
 
-/// Lists the jobs of a page of [`Query::Backup`](crate::Query::Backup), in order of id. Only `id`,
-/// `kind` and `created_at` are set, which together identify a job across stores.
+/// Lists the jobs of a page of [`Query::Backup`](crate::Query::Backup), in order of id. Only `state` and `args`
+/// are set, and `id`, `kind` and `created_at`, which together identify a job across stores.
 ///
 /// # Errors
 /// The page is damaged, or of a newer release.
@@ -264,6 +304,8 @@ pub fn jobs_in_backup(page: &[u8]) -> std::result::Result<Vec<JobView>, Refusal>
         id: job.id,
         kind,
         created_at: job.created_at,
+        state: job.state,
+        args: job.args,
         ..JobView::default()
     };
     Ok(decode(page)?.jobs.into_iter().map(view).collect())
@@ -276,6 +318,14 @@ pub fn jobs_in_backup(page: &[u8]) -> std::result::Result<Vec<JobView>, Refusal>
 /// The page is damaged, or of a newer release.
 pub fn kinds_in_backup(page: &[u8]) -> std::result::Result<Vec<KindSpec>, Refusal> {
     Ok(decode(page)?.kinds.unwrap_or_default())
+}
+
+/// Lists the paused cron entries of a backup. Only the first page has them.
+#[doc(hidden)]
+#[must_use]
+pub fn paused_cron_in_backup(page: &[u8]) -> Vec<String> {
+    let entries = decode(page).map(|it| it.cron).unwrap_or_default();
+    entries.into_iter().filter(|it| it.next_at.is_none()).map(|it| it.spec.name).collect()
 }
 
 fn decode(bytes: &[u8]) -> Result<Page> {

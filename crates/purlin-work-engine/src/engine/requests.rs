@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use minicbor::bytes::{ByteArray, ByteVec};
 use purlin_core::Fnv1a;
 
 use super::{Engine, Result};
@@ -10,6 +11,9 @@ use crate::{Command, RefusalKind::Invalid, Reply, Selection, limits::REQUEST_BYT
 
 /// The estimated memory of an entry without its reply.
 const ENTRY_BYTES: usize = 120;
+
+/// The hash of a request key, and the entry.
+pub(super) type SavedRequest = (ByteArray<16>, ByteVec);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Requests {
@@ -42,6 +46,17 @@ impl Requests {
 }
 
 impl Engine {
+    pub(super) fn load_requests(&mut self, replies: Vec<SavedRequest>) -> Reply {
+        let count = replies.len() as u64;
+        for (hash, reply) in replies {
+            let hash = u128::from_be_bytes(*hash);
+            if !self.requests.replies.contains_key(&hash) {
+                self.requests.insert(hash, Vec::from(reply).into());
+            }
+        }
+        Reply::Changed { count, next: Some(self.header.last_id) }
+    }
+
     pub(super) fn execute_once(&mut self, command: Command) -> Result<Reply> {
         let Some((hash, fingerprint)) = identify(&command) else { return self.execute(command) };
         let stored = self.requests.replies.get(&hash);

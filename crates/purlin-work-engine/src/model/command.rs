@@ -392,6 +392,14 @@ pub enum Command {
         #[n(0)]
         moves: u64,
     },
+    /// Adds the replies to the requests of a backup. Replies [`Reply::Changed`]. Needs version 3.
+    #[doc(hidden)]
+    #[n(27)]
+    LoadRequests {
+        /// Each with the hash of its request key, oldest first.
+        #[n(0)]
+        replies: Vec<(minicbor::bytes::ByteArray<16>, ByteVec)>,
+    },
 }
 
 impl Command {
@@ -404,6 +412,7 @@ impl Command {
             | Self::ImportRows { .. }
             | Self::Wake { .. }
             | Self::Move { .. } => 2,
+            Self::LoadRequests { .. } => 3,
             _ => 1,
         }
     }

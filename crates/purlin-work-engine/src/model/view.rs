@@ -525,6 +525,15 @@ pub struct JobEvent {
     pub workflow: bool,
 }
 
+/// Describes the present state of a job. The event has number 0.
+impl From<JobView> for JobEvent {
+    fn from(job: JobView) -> Self {
+        let at = job.ended_at.or(job.started_at).unwrap_or(job.created_at);
+        let JobView { id, kind, queue, state, workflow, .. } = job;
+        Self { number: 0, at, id, kind, queue, state, workflow }
+    }
+}
+
 /// A page of events.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 #[non_exhaustive]

@@ -13,11 +13,12 @@ use purlin_handler::{
     resume::last_event_id,
     sse::{Frames, Next, Source},
 };
+use purlin_services::feed::{Cursor, Feed as _, FeedError};
 use purlin_work::{
     Work, WorkCapability, WorkError,
     engine::{
-        Action, Command, JobDetail, JobFilter, JobPage, KindView, NewJob, Query, QueryResult,
-        Reply, Selection, Why,
+        Action, Command, JobDetail, JobFilter, JobPage, Json as RawJson, KindView, NewJob, Query,
+        QueryResult, Reply, Selection, Why,
     },
     store::StoreError,
 };
@@ -32,8 +33,6 @@ use crate::{
 const WARNINGS_MAX: usize = 10;
 /// How often a stream checks whether the cluster has started to use jobs.
 const UNUSED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The length of a stream's long poll.
-const POLL_WITHIN: Duration = Duration::from_secs(10);
 
 pub(super) fn routes() -> Module {
     Module::new()
@@ -73,6 +72,25 @@ async fn enqueue(
         _ => return unexpected(),
     };
     Ok(Json(build!(EnqueueReport { jobs, batch, warnings })))
+}
+
+/// Builds the jobs of a transaction of tables. For Purlin's own crates.
+///
+/// # Errors
+/// A job is invalid, or the store did not list its kinds.
+pub async fn build_jobs(context: &Context, jobs: &[RawJson]) -> Result<Vec<NewJob>, Problem> {
+    if jobs.is_empty() {
+        return Ok(Vec::new());
+    }
+    let parse = |(at, job): (usize, &RawJson)| {
+        JobRequest::parse(job).map_err(|why| invalid(format!("enqueue[{at}]: {why}")))
+    };
+    let jobs = jobs.iter().enumerate().map(parse).collect::<Result<_, _>>()?;
+    let work = context.host().service::<WorkCapability>().start();
+    let QueryResult::Kinds(kinds) = query(context, Query::Kinds).await? else {
+        return unexpected();
+    };
+    build(work, &kinds, jobs).await
 }
 
 async fn build(
@@ -262,28 +280,22 @@ impl Source for JobEventSource {
                 tokio::time::sleep(UNUSED_CHECK_INTERVAL).await;
                 continue;
             };
-            let events = Query::Events { after: Some(self.after), limit: 1_000 };
-            let page = match work.poll(events, POLL_WITHIN).await {
-                Ok(QueryResult::Events(page)) => page,
-                Ok(_) => return Next::Ended(End::new("closed", "the job store sent no events")),
-                Err(error) => return Next::Ended(End::new("closed", error.to_string())),
-            };
-            if page.latest < self.after {
-                // A poll may read a replica that is behind the query that opened the stream.
-                tokio::time::sleep(Duration::from_millis(100)).await;
-                continue;
-            }
-            if page.gap {
-                let last_missed = page.events.first().map_or(page.latest, |it| it.number - 1);
-                match last_missed.saturating_sub(self.after) {
-                    JUMP_MIN.. => frames.gap("restarted", None),
-                    missed => frames.gap("forgotten", Some(missed)),
+            match work.feed().read(&Cursor::at(None, self.after)).await.map_err(FeedError::into_gap)
+            {
+                Ok(page) => {
+                    for (number, event) in &page.changes {
+                        frames.json("change", Some(&number.to_string()), event);
+                    }
+                    self.after = page.through;
                 }
-                self.after = last_missed;
-            }
-            for event in &page.events {
-                frames.json("change", Some(&event.number.to_string()), event);
-                self.after = event.number;
+                Err(Ok(gap)) => {
+                    let until = gap.until.unwrap_or(0);
+                    match until.checked_sub(std::mem::replace(&mut self.after, until)) {
+                        None | Some(JUMP_MIN..) => frames.gap("restarted", None),
+                        missed => frames.gap("forgotten", missed),
+                    }
+                }
+                Err(Err(error)) => return Next::Ended(End::new("closed", error.to_string())),
             }
         }
         Next::More

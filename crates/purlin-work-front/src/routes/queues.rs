@@ -76,7 +76,17 @@ async fn kinds(State(context): State<Context>) -> Result<Json<KindsReport>, Prob
 
 async fn cron(State(context): State<Context>) -> Result<Json<CronReport>, Problem> {
     let QueryResult::Cron(cron) = query(&context, Query::Cron).await? else { return unexpected() };
-    Ok(Json(build!(CronReport { cron })))
+    let mut duplicates = Vec::new();
+    for entry in &cron {
+        // The job may have been deleted since.
+        if let Some((id, tick)) = entry.last_job.zip(entry.last_at)
+            && let Ok(QueryResult::Job(it)) = query(&context, Query::Job(id.into())).await
+            && it.job.cron_tick_at != Some(tick)
+        {
+            duplicates.push(entry.name.clone());
+        }
+    }
+    Ok(Json(build!(CronReport { cron, duplicates })))
 }
 
 async fn change_cron(

@@ -7,12 +7,16 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::{TryStreamExt as _, future::BoxFuture, stream};
 use minicbor::bytes::ByteVec;
-use purlin_host::{BackupError, BackupPart, BoxStream, Host, Page};
-use purlin_work_engine::{Command, JobId, Query, Reply};
+use purlin_host::{BackupError, BackupPart, Host, Page, Pages, cut::Source};
+use purlin_work_engine::{Command, JobId, Query, QueryResult, Reply, Retention};
 
-use super::{History, Moved};
-use crate::{Work, store::StoreError};
+use super::{History, Moved, Rows};
+use crate::{
+    Work,
+    store::{StoreError, pinned},
+};
 
+pub(crate) const PART: &str = "jobs/history";
 const FORMAT: u32 = 1;
 const PAGE_JOBS: u32 = 1_000;
 /// The size after which a page takes no further job.
@@ -26,13 +30,36 @@ pub(crate) struct HistoryPart {
     pub(crate) history: Arc<History>,
 }
 
+pub(crate) fn decode(page: &Page) -> Option<Vec<ByteVec>> {
+    minicbor::decode(&page.bytes).ok().filter(|_| page.version == FORMAT)
+}
+
 impl HistoryPart {
+    async fn is_used(&self, source: &Source) -> Result<bool, StoreError> {
+        let Some(cut) = &source.cut else {
+            return self.history.is_used(&**self.work.store()).await;
+        };
+        let status = pinned::query(cut, &Query::Status).await?;
+        Ok(
+            matches!(status, QueryResult::Status(it) if it.retention.ended_max == Retention::WITH_HISTORY),
+        )
+    }
+
     /// Returns the pages of some jobs under `below`, and the next cursor.
-    async fn read(&self, below: JobId) -> Result<(Vec<Page>, Option<JobId>), StoreError> {
-        if !self.history.is_used(&**self.work.store()).await? {
+    async fn read(
+        &self,
+        source: &Source,
+        below: JobId,
+    ) -> Result<(Vec<Page>, Option<JobId>), StoreError> {
+        if !source.selection.has(PART) || !self.is_used(source).await? {
             return Ok((Vec::new(), None));
         }
-        let (jobs, next) = self.history.rows.page(None, below, PAGE_JOBS).await?;
+        let pinned = source.cut.as_ref().map(|cut| source.shared(|| self.history.rows.at(cut)));
+        let rows: &dyn Rows = match pinned.as_deref() {
+            Some(rows) => &**rows.as_ref().map_err(|why| StoreError::Unavailable(why.clone()))?,
+            None => &*self.history.rows,
+        };
+        let (jobs, next) = rows.page(None, below, PAGE_JOBS).await?;
         let mut bytes = 0;
         let is_full = |(_, page): &Moved| {
             bytes = if bytes >= PAGE_BYTES { 0 } else { bytes } + page.len();
@@ -56,19 +83,22 @@ impl HistoryPart {
 }
 
 impl BackupPart for HistoryPart {
-    fn export<'a>(&'a self, _: &'a Host) -> BoxStream<'a, Result<Page, BackupError>> {
+    fn export<'a>(&'a self, _: &'a Host) -> Pages<'a> {
+        self.export_from(Source::live()).expect("this part reads any source")
+    }
+
+    fn export_from<'a>(&'a self, source: &'a Source) -> Option<Pages<'a>> {
         let reads = stream::try_unfold(Some(JobId::MAX), move |cursor| async move {
             let Some(below) = cursor else { return Ok::<_, BackupError>(None) };
-            let (pages, next) = self.read(below).await.map_err(|it| unavailable(&it))?;
+            let (pages, next) = self.read(source, below).await.map_err(|it| unavailable(&it))?;
             Ok(Some((stream::iter(pages.into_iter().map(Ok)), next)))
         });
-        Box::pin(reads.try_flatten())
+        Some(Box::pin(reads.try_flatten()))
     }
 
     fn restore<'a>(&'a self, _: &'a Host, page: Page) -> BoxFuture<'a, Result<(), BackupError>> {
         Box::pin(async move {
-            let Some(pages) = minicbor::decode(&page.bytes).ok().filter(|_| page.version == FORMAT)
-            else {
+            let Some(pages) = decode(&page) else {
                 let text = "a page of ended jobs is damaged or from a newer release";
                 return Err(BackupError::Refused(text.to_owned()));
             };

@@ -26,9 +26,14 @@ const BURST_EVENTS: u64 = 3_000;
 
 pub(crate) async fn run(work: Work) {
     let Some(history) = &work.inner.history else { return };
+    // A restore loads the history of this store into the engine, and waits until it has moved again.
+    let is_needed_by_restores = work.store().name() == "postgres";
     let moves = async {
         let mut is_failing = false;
         loop {
+            if !is_needed_by_restores {
+                work.wait_for_restore().await;
+            }
             let result = history.move_surplus(&work).await;
             let text = result.as_ref().err().map(|error| {
                 format!(
@@ -45,7 +50,7 @@ pub(crate) async fn run(work: Work) {
             work.stand_by(|| is_failing).await;
         }
     };
-    join(history.rows.mirror(&work), moves).await;
+    purlin_host::restoring::exempt(join(history.rows.mirror(&work), moves)).await;
 }
 
 /// Delays moves during a burst of jobs, because moving a job costs more than running an empty one.

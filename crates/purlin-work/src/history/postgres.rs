@@ -87,14 +87,16 @@ impl History {
         keep: u64,
         indexed: Vec<String>,
     ) -> Result<Self, StoreError> {
-        let (database, is_writer) = (Database::new(url)?, AtomicBool::new(false));
-        let (connection, writing) = Default::default();
-        let rows = PostgresRows { database, connection, is_writer, writing };
-        Ok(Self::new(rows, keep, indexed))
+        Ok(Self::new(PostgresRows::new(Database::new(url)?), keep, indexed))
     }
 }
 
 impl PostgresRows {
+    fn new(database: Database) -> Self {
+        let (connection, is_writer, writing) = Default::default();
+        Self { database, connection, is_writer, writing }
+    }
+
     /// Runs `script`, which must be safe to repeat. Connects and creates the table if necessary.
     async fn run_on(
         &self,
@@ -207,6 +209,11 @@ impl Rows for PostgresRows {
             id_array(ids)
         );
         Box::pin(async move { self.run(&script).await?.iter().map(id_of).collect() })
+    }
+
+    fn at(&self, cut: &purlin_host::cut::Cut) -> Result<Box<dyn Rows>, String> {
+        let snapshot = cut.store_as(crate::store::postgres::cut::SNAPSHOT)?;
+        Ok(Box::new(Self::new(self.database.at(Some(snapshot)))))
     }
 
     fn mirror<'a>(&'a self, work: &'a Work) -> BoxFuture<'a, ()> {

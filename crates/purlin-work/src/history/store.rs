@@ -9,18 +9,23 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
 use futures_util::future::{BoxFuture, try_join};
+use purlin_host::restoring::Restoring;
 use purlin_work_engine::{
-    Command, JobId, JobRef, Query, QueryResult, References, Refusal, RefusalKind, Reply,
+    Command, JobId, JobRef, Query, QueryResult, References, Refusal, RefusalKind, Reply, Retention,
 };
 use tokio::time::{sleep, timeout};
 
 use super::{History, Moved, answer, unexpected};
 use crate::{
+    backup::PART,
     batcher::encoded_len,
     store::{BATCH_BYTES_MAX, Store, StoreError, StoreFuture},
 };
@@ -38,8 +43,11 @@ const OVERHEAD_BYTES: usize = 32;
 
 #[derive(Debug)]
 pub(crate) struct HistoryStore {
-    pub(crate) store: Arc<dyn Store>,
-    pub(crate) history: Arc<History>,
+    store: Arc<dyn Store>,
+    history: Arc<History>,
+    restoring: Restoring,
+    /// The time of the last restore after which this node has read whether the history is in use.
+    read_after: AtomicU64,
 }
 
 impl Store for HistoryStore {
@@ -62,17 +70,44 @@ impl Store for HistoryStore {
         self.complete(query, self.store.poll(query, within))
     }
 
+    fn history(&self) -> StoreFuture<'_, Option<u64>> {
+        self.store.history()
+    }
+
     fn close(&self) -> BoxFuture<'_, ()> {
         self.store.close()
     }
 }
 
 impl HistoryStore {
+    pub(crate) fn new(store: Arc<dyn Store>, history: Arc<History>, restoring: Restoring) -> Self {
+        Self { store, history, restoring, read_after: AtomicU64::new(0) }
+    }
+
+    /// A restored engine has made none of the moves, so no check fails and reveals the history.
+    async fn read_use_after_restore(&self) -> Result<(), StoreError> {
+        let restored_at = self.restoring.restored_at(PART).unwrap_or(0);
+        if restored_at <= self.read_after.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let has_ended = self.restoring.unfinished().is_none();
+        let QueryResult::Status(status) = self.store.query(&Query::Status).await? else {
+            return Err(unexpected());
+        };
+        let is_used = status.retention.ended_max == Retention::WITH_HISTORY;
+        self.history.is_used.fetch_or(is_used, Ordering::Relaxed);
+        if is_used || has_ended {
+            self.read_after.fetch_max(restored_at, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
     /// Executes `commands`, and then repeats those whose check was stale.
     async fn execute_checked(&self, commands: &[Command]) -> Result<Vec<Reply>, StoreError> {
         if self.name() == "postgres" {
             self.history.is_used(&*self.store).await?;
         }
+        Box::pin(self.read_use_after_restore()).await?;
         let stale = Reply::Refused(Refusal::stale_check());
         let mut replies = self.attempt(commands.iter().collect()).await?;
         for _ in 1..TRIES {

@@ -14,13 +14,14 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use purlin_core::{Clock, Outcome};
+use purlin_host::cut::Participant;
 use purlin_store::{AppendError, Disk, DiskLock, Log, LogConfig, Lsn, Pace, record};
 use purlin_work_engine::{Command, Engine, Now, Query, QueryResult, Reply, sabotage::Sabotage};
 use tokio::{sync::Mutex, task::JoinHandle};
 
 use self::log_clock::LogClock;
 use super::{
-    Store, StoreError, StoreFuture, format,
+    Store, StoreError, StoreFuture, format, pinned,
     replica::{self, Replica, SNAPSHOT_EVERY_BYTES, offload, snapshot_threshold, unknown},
 };
 
@@ -140,6 +141,15 @@ impl Store for EmbeddedStore {
 
     fn poll<'a>(&'a self, query: &'a Query, within: Duration) -> StoreFuture<'a, QueryResult> {
         Box::pin(self.replica.poll(query, within))
+    }
+
+    fn pin(&self) -> StoreFuture<'_, Vec<Box<dyn Participant>>> {
+        let store = pinned::Embedded {
+            replica: Arc::clone(&self.replica),
+            position: 0,
+            copy: Err(String::new()),
+        };
+        Box::pin(async { Ok(vec![Box::new(store) as Box<dyn Participant>]) })
     }
 
     fn close(&self) -> BoxFuture<'_, ()> {

@@ -21,6 +21,9 @@ pub(crate) const FORMAT: u8 = 1;
 /// The engine version that every release has. It also reads the state after any later command.
 pub(super) const FIRST_VERSION: u32 = 1;
 
+/// A workflow can grow beyond one batch, and its page of a backup must still be stored. A Raft command has 4 MiB.
+const RESTORE_BYTES_MAX: usize = (4 << 20) - 4_096;
+
 /// The CBOR of a tick, up to its only field: an array of two, variant 0, and an array of one.
 const TICK_WITH_FIELD: [u8; 3] = [0x82, 0x00, 0x81];
 
@@ -59,7 +62,14 @@ pub(super) fn encode(commands: &[impl Borrow<Command>]) -> Result<Vec<u8>, Store
     let mut batch = header_of(version_of(commands));
     let stored: Vec<_> = commands.iter().map(|command| Stored(command.borrow())).collect();
     cbor::encode(&stored, &mut batch);
-    if batch.len() > BATCH_BYTES_MAX { Err(StoreError::TooLarge(batch.len())) } else { Ok(batch) }
+    let is_restore = commands
+        .iter()
+        .any(|it| matches!(it.borrow(), Command::LoadBackup { .. } | Command::LoadRequests { .. }));
+    if batch.len() > if is_restore { RESTORE_BYTES_MAX } else { BATCH_BYTES_MAX } {
+        Err(StoreError::TooLarge(batch.len()))
+    } else {
+        Ok(batch)
+    }
 }
 
 pub(super) fn decode(batch: &[u8]) -> Result<Vec<Command>, String> {

@@ -1,5 +1,6 @@
 //! The back end on PostgreSQL: a table of batches that every node applies to its own engine.
 
+pub(crate) mod cut;
 mod moves;
 mod rewrite;
 mod snapshot;
@@ -9,13 +10,14 @@ use std::{
     fmt,
     sync::{
         Arc,
-        atomic::{AtomicI64, Ordering},
+        atomic::{AtomicI64, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use futures_util::future::{BoxFuture, join};
+use purlin_host::cut::Participant;
 use purlin_work_engine::{Command, Engine, Now, Query, QueryResult, Reply};
 use sqlx::{
     Row as _,
@@ -29,8 +31,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     Store, StoreError, StoreFuture,
+    database::Timeline,
     database::{Connection, Database, DatabaseUrl, RETRY_PAUSE, TIMEOUT},
-    format,
+    format, numbering,
     replica::{Replica, SNAPSHOT_EVERY_BYTES, unknown},
 };
 
@@ -86,8 +89,8 @@ impl fmt::Debug for PostgresConfig {
 /// Each node keeps all jobs in memory. It uses two sessions, and a third during a snapshot. Behind
 /// a pooler it polls for the batches of other nodes every 50 ms. Leases use the database's clock: a
 /// forward jump ends them early. If the database loses commits, as in a failover to an asynchronous
-/// standby, all nodes return to its state, and job ids repeat. Fencing tokens follow the database's
-/// clock, so they continue to rise.
+/// standby, all nodes return to its state. Fencing tokens follow the database's clock, and so do job ids
+/// after a failover, so both continue to rise.
 pub struct PostgresStore {
     inner: Arc<Inner>,
     background: AbortOnDropHandle<()>,
@@ -102,11 +105,14 @@ impl PostgresStore {
     pub async fn open(config: PostgresConfig) -> Result<Self, StoreError> {
         let database = Database::new(config.url)?;
         let mut connection = database.connect().await?;
-        connection.install(LOG, include_str!("postgres/schema.sql"), format::FORMAT).await?;
+        let installation = install(&mut connection).await?.into();
+        let timeline = parking_lot::Mutex::new(connection.timeline().await?);
         let reading = Arc::new(parking_lot::Mutex::new((Position::default(), Instant::now())));
         let session = Session { connection: Some(connection), ..Session::default() };
         let inner = Arc::new(Inner {
             database,
+            installation,
+            timeline,
             clock_reading: Arc::clone(&reading),
             replica: Replica::new(Engine::default(), Box::new(move || estimate(*reading.lock()))),
             session: Arc::new(Mutex::new(session)),
@@ -135,19 +141,25 @@ impl Store for PostgresStore {
 
     fn execute<'a>(&'a self, commands: &'a [Command]) -> StoreFuture<'a, Vec<Reply>> {
         Box::pin(async move {
-            let floor = tokens::floor(commands, self.inner.replica.now());
+            let mut session = self.inner.lock().await?;
+            session.connection = Some(session.take_connection(&self.inner).await?);
+            let (timeline, now) = (*self.inner.timeline.lock(), self.inner.replica.now());
+            let has_failed_over = timeline.began_at > 0 && session.raised_in != timeline;
+            let floor = tokens::floor(commands, now, has_failed_over);
             let added = Vec::from_iter(floor.into_iter().chain(moves::mark(commands)));
             let batch = format::encode(&Vec::from_iter(added.iter().chain(commands)))?;
             let moved =
                 if let [Command::Move { jobs }] = commands { Some(jobs.clone()) } else { None };
             let is_for_all_releases = format::version_of(commands) == format::FIRST_VERSION;
-            let mut session = self.inner.lock().await?;
             let inner = Arc::clone(&self.inner);
             // In a task, so that a caller that drops this future does not break the connection.
             let task = tokio::spawn(async move {
                 match (moved, is_for_all_releases) {
                     (Some(jobs), _) => Box::pin(session.remove_moved(&inner, &jobs)).await,
-                    (None, true) => session.execute(&inner, &batch).await,
+                    (None, true) => {
+                        let replies = session.execute(&inner, &batch).await;
+                        replies.inspect(|_| session.raised_in = timeline)
+                    }
                     (None, false) => Box::pin(session.rewrite(&inner, batch)).await,
                 }
             });
@@ -160,12 +172,28 @@ impl Store for PostgresStore {
     fn query<'a>(&'a self, query: &'a Query) -> StoreFuture<'a, QueryResult> {
         Box::pin(async move {
             self.inner.refresh(i64::MAX).await?;
-            self.inner.replica.query(query).await
+            self.inner.read(query, Duration::ZERO, false).await
         })
     }
 
     fn poll<'a>(&'a self, query: &'a Query, within: Duration) -> StoreFuture<'a, QueryResult> {
-        Box::pin(self.inner.replica.poll(query, within))
+        Box::pin(self.inner.read(query, within, true))
+    }
+
+    fn pin(&self) -> StoreFuture<'_, Vec<Box<dyn Participant>>> {
+        let database = &self.inner.database;
+        Box::pin(async {
+            Ok(vec![database.pin(cut::SNAPSHOT).await, Box::new(cut::Replay(database.at(None)))])
+        })
+    }
+
+    fn history(&self) -> StoreFuture<'_, Option<u64>> {
+        Box::pin(async {
+            self.inner.refresh(i64::MAX).await?;
+            let Timeline { system, began_at, .. } = *self.inner.timeline.lock();
+            let installation = self.inner.installation.load(Ordering::Relaxed);
+            Ok(Some(installation.wrapping_add(system).wrapping_add(began_at)))
+        })
     }
 
     fn close(&self) -> BoxFuture<'_, ()> {
@@ -179,6 +207,10 @@ impl Store for PostgresStore {
 
 struct Inner {
     database: Database,
+    /// Differs between databases.
+    installation: AtomicU64,
+    /// The timeline of the session's connection.
+    timeline: parking_lot::Mutex<Timeline>,
     replica: Replica,
     /// The last reading of the database's clocks, and when it arrived.
     clock_reading: Arc<parking_lot::Mutex<(Position, Instant)>>,
@@ -194,6 +226,36 @@ impl Inner {
         locked.map_err(|_late| {
             StoreError::Unavailable(format!("{:?} has not answered for {TIMEOUT:?}", self.database))
         })
+    }
+
+    async fn read_timeline(&self, connection: &mut Connection) -> Result<(), StoreError> {
+        let timeline = connection.timeline().await?;
+        // A standby does not tell.
+        if timeline.system != 0 && timeline != *self.timeline.lock() {
+            // A promoted standby may never have received the tables.
+            self.installation.store(install(connection).await?, Ordering::Relaxed);
+            let timeline = connection.timeline().await?;
+            *self.timeline.lock() = timeline;
+        }
+        Ok(())
+    }
+
+    /// Answers from the replica. The numbers of events skip ahead with each failover.
+    async fn read(
+        &self,
+        query: &Query,
+        within: Duration,
+        polls: bool,
+    ) -> Result<QueryResult, StoreError> {
+        let offset = self.timeline.lock().began_at;
+        let own = numbering::ask(query, offset, within);
+        let (asked, within) = own.as_ref().map_or((query, within), |it| (&it.0, it.1));
+        let answer = if polls {
+            self.replica.poll(asked, within).await
+        } else {
+            self.replica.query(asked).await
+        };
+        Ok(numbering::answer(query, offset, answer?))
     }
 
     /// Applies the batches that were committed before this call, unless batch `wanted` is applied.
@@ -277,13 +339,18 @@ struct Session {
     current_at: Option<Instant>,
     /// The log bytes applied since this node last checked whether a snapshot is due.
     unchecked_bytes: u64,
+    /// The timeline in which this node has raised the ids of jobs.
+    raised_in: Timeline,
 }
 
 impl Session {
     async fn take_connection(&mut self, inner: &Inner) -> Result<Connection, StoreError> {
         match self.connection.take() {
             Some(connection) => Ok(connection),
-            None => inner.database.connect().await,
+            None => {
+                let mut connection = inner.database.connect().await?;
+                inner.read_timeline(&mut connection).await.map(|()| connection)
+            }
         }
     }
 
@@ -351,6 +418,8 @@ impl Session {
                     let batch = applied.number;
                     tracing::error!(batch, "the database lost committed jobs: reloading its state");
                 }
+                // A pooler may have kept the connection through a failover.
+                inner.read_timeline(connection).await?;
                 self.applied = None;
                 continue;
             };
@@ -384,6 +453,12 @@ impl Session {
         self.unchecked_bytes += batch.len() as u64 + u64::from(ROW_BYTES);
         Ok(replies)
     }
+}
+
+/// Creates the tables if they are missing. Returns a number that differs between their installations.
+async fn install(connection: &mut Connection) -> Result<u64, StoreError> {
+    let id = connection.install(LOG, include_str!("postgres/schema.sql"), format::FORMAT).await?;
+    Ok(purlin_core::Fnv1a::hash(id.as_bytes()))
 }
 
 /// Returns an SQL expression with the value `bytes`.

@@ -3,11 +3,15 @@
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     pin::pin,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
 use purlin_core::watch;
+use purlin_store::hold::Hold;
 use purlin_work_engine::{Engine, Now, Query, QueryResult, Reply};
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 
@@ -23,11 +27,20 @@ pub(super) struct Replica {
     /// Why the replica has stopped. Also notifies the polls of each batch.
     stopped: watch::Sender<Option<StoreError>>,
     clock: Box<dyn Fn() -> Now + Send + Sync>,
+    /// Its position counts the batches.
+    pub(super) hold: Hold,
+    batches: AtomicU64,
 }
 
 impl Replica {
     pub(super) fn new(engine: Engine, clock: Box<dyn Fn() -> Now + Send + Sync>) -> Self {
-        Self { engine: Arc::new(RwLock::new(engine)), stopped: watch::Sender::new(None), clock }
+        Self {
+            engine: Arc::new(RwLock::new(engine)),
+            stopped: watch::Sender::new(None),
+            clock,
+            hold: Hold::default(),
+            batches: AtomicU64::new(0),
+        }
     }
 
     pub(super) fn now(&self) -> Now {
@@ -51,6 +64,7 @@ impl Replica {
         now: Now,
         batch: &[u8],
     ) -> Result<Vec<Reply>, StoreError> {
+        self.hold.enter(self.batches.fetch_add(1, Ordering::Relaxed) + 1).await;
         let mut engine = self.engine.write().await;
         let replies = apply(&mut engine, number, now, batch).map_err(StoreError::Unusable);
         if let Err(error) = &replies {

@@ -4,7 +4,7 @@ mod recovered;
 
 use std::{
     io,
-    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    sync::atomic::{AtomicU32, AtomicU64, Ordering},
     time::Duration,
 };
 
@@ -119,9 +119,7 @@ impl Store for ReplicatedStore {
             let before = self.seen.load(Ordering::Relaxed);
             let done = self.group.command(&entry, REQUEST_TIMEOUT).await;
             if matches!(done, Err(CommandError::TooNew { .. })) {
-                // An entry without bytes asks the leader to upgrade the group. Every release
-                // refuses it as a batch, and changes no state.
-                let request = (format::FIRST_VERSION, self.wall_ms(), Vec::new().into());
+                let request = (format::FIRST_VERSION, self.wall_ms(), upgrade_request(entry.0));
                 drop(Box::pin(self.group.command(&request, REQUEST_TIMEOUT)).await);
             }
             let done = done.map_err(convert)?;
@@ -160,9 +158,19 @@ impl Store for ReplicatedStore {
         })
     }
 
+    fn history(&self) -> StoreFuture<'_, Option<u64>> {
+        Box::pin(async { Ok(Some(self.group.history().await)) })
+    }
+
     fn close(&self) -> BoxFuture<'_, ()> {
         Box::pin(async { self.closed.cancel() })
     }
+}
+
+/// Returns the entry that asks the leader for `version`. Every release refuses it as a batch, and changes no state.
+fn upgrade_request(version: u32) -> ByteVec {
+    // Release 0.1.2 knows only the empty one.
+    Vec::from_iter(u8::try_from(version).ok().filter(|it| *it > 2)).into()
 }
 
 fn convert(error: CommandError) -> StoreError {
@@ -184,9 +192,9 @@ pub struct WorkMachine {
     wall_advanced: Now,
     /// When this replica last changed. It is not replicated, and only queries read it.
     changed_at: Option<Instant>,
-    /// Whether this replica, as the leader, has received a request to upgrade the group. It is
-    /// not replicated. Until then the group keeps its version, so that a rollback stays possible.
-    upgrade_requested: AtomicBool,
+    /// The highest version that this replica, as the leader, has been asked for. It is not
+    /// replicated. The group goes no further, so that a rollback stays possible.
+    requested_version: AtomicU32,
 }
 
 impl WorkMachine {
@@ -231,6 +239,7 @@ impl Machine for WorkMachine {
     const NAME: &'static str = "work";
     const VERSION: u32 = VERSION;
     const COMPARES_STATE: bool = true;
+    const STRICT_COMMANDS: bool = false;
     /// The engine version that the batch needs, the sender's wall time, and the batch.
     type Command = (u32, u64, ByteVec);
     type Reply = Result<Vec<Reply>, String>;
@@ -255,12 +264,21 @@ impl Machine for WorkMachine {
     }
 
     fn check(&self, (.., batch): &Self::Command) -> Result<(), Refused> {
-        self.upgrade_requested.fetch_or(batch.is_empty(), Ordering::Relaxed);
+        let version = match batch[..] {
+            [] => 2,
+            [version] => version.into(),
+            _ => return Ok(()),
+        };
+        self.requested_version.fetch_max(version, Ordering::Relaxed);
         Ok(())
     }
 
     fn wants_upgrade(&self) -> bool {
-        self.upgrade_requested.load(Ordering::Relaxed)
+        self.wanted_version() > 0
+    }
+
+    fn wanted_version(&self) -> u32 {
+        self.requested_version.load(Ordering::Relaxed)
     }
 
     fn query(&self, query: &[u8]) -> Option<QueryReply> {
@@ -304,9 +322,11 @@ mod tests {
     fn the_group_keeps_its_version_until_an_upgrade_is_requested() {
         let machine = WorkMachine::default();
         let tick = format::encode(&[Command::Tick]).unwrap();
-        for (batch, wanted) in [(tick.clone(), false), (Vec::new(), true), (tick, true)] {
+        let [second, third] = [2, 3].map(|version| Vec::from(upgrade_request(version)));
+        for (batch, wanted) in [(tick.clone(), 0), (second, 2), (tick, 2), (third, 3), (vec![], 3)]
+        {
             machine.check(&(1, 0, batch.into())).unwrap();
-            assert_eq!(machine.wants_upgrade(), wanted);
+            assert_eq!((machine.wants_upgrade(), machine.wanted_version()), (wanted > 0, wanted));
         }
     }
 

@@ -48,6 +48,7 @@ struct Context {
     is_unknown: AtomicBool,
     /// Whether [`Step::cancelled`] has completed.
     is_cancelled: AtomicBool,
+    unreachable_within: std::sync::OnceLock<std::time::Duration>,
 }
 
 impl Step {
@@ -91,6 +92,19 @@ impl Step {
         why.into()
     }
 
+    /// Marks this try as one that has not reached its service, and returns the error to return. It uses no try until
+    /// the step is older than `within`. For Purlin's own crates.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unreachable(
+        &self,
+        why: impl std::fmt::Display,
+        within: std::time::Duration,
+    ) -> JobError {
+        self.0.unreachable_within.get_or_init(|| within);
+        why.into()
+    }
+
     /// Completes when the workflow is cancelled and a long step should return early. Never
     /// completes in an undo, in a pivot or after a pivot.
     ///
@@ -124,6 +138,7 @@ pub(super) async fn perform(job: Job, attempt: &Attempt) -> AttemptOutcome {
         is_cancellable: attempt.is_cancellable,
         is_unknown: AtomicBool::new(false),
         is_cancelled: AtomicBool::new(false),
+        unreachable_within: std::sync::OnceLock::new(),
     }));
     let body = async {
         match (attempt.code.body)(step.clone(), &attempt.input) {
@@ -154,6 +169,11 @@ pub(super) async fn perform(job: Job, attempt: &Attempt) -> AttemptOutcome {
             if step.0.is_cancelled.load(Ordering::Relaxed) =>
         {
             AttemptOutcome::Interrupted(error)
+        }
+        AttemptOutcome::Failed { error, is_unknown: false, .. }
+            if let Some(&within) = step.0.unreachable_within.get() =>
+        {
+            AttemptOutcome::Unreachable { error, within }
         }
         outcome => outcome,
     }

@@ -506,3 +506,18 @@ async fn only_the_side_with_the_lease_runs_programs() {
     until("all may run programs again", || (1..=3).all(|n| gate(n) == Gate::Open)).await;
     cluster.stop().await;
 }
+
+#[tokio::test]
+async fn the_library_writes_no_key_during_a_restore_of_the_keys() {
+    use purlin::host::restoring::{Record, exempt};
+
+    let cluster = TestCluster::builder().voters(1).start(1).await;
+    let (host, kv) = (cluster.nodes[&1].host(), cluster.coordinator(1).kv());
+    host.record_restore(Record { id: "1".to_owned(), ..Record::default() }).await.unwrap();
+    let refused = kv.put("a", "early").await.unwrap_err();
+    assert_eq!(refused.outcome(), purlin::core::Outcome::NotDone, "{refused}");
+    exempt(kv.put("a", "restored")).await.unwrap();
+    host.record_restore(Record::default()).await.unwrap();
+    assert_eq!(kv.put("a", "late").await.unwrap().version, 2);
+    cluster.stop().await;
+}

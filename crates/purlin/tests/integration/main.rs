@@ -7,12 +7,14 @@ mod cached;
 mod capability;
 mod coordination;
 mod deferred;
+mod deploys;
 mod discovery;
 mod drain;
 mod environment;
 mod events;
 #[cfg(all(feature = "events", feature = "postgres"))]
 mod events_postgres;
+mod feeds;
 mod job_history;
 mod jobs;
 mod member_policy;

@@ -471,3 +471,79 @@ fn invalid_options_are_refused_without_a_node() {
     assert!(errors.iter().all(Result::is_err), "{errors:?}");
     assert!(toml::from_str::<TableSourceOptions>("table = 'a'\nfrom = 1").is_err());
 }
+
+#[derive(serde::Deserialize)]
+struct InEuros {
+    payer: String,
+    amount: u64,
+}
+
+fn to_cents(InEuros { payer, amount }: InEuros) -> Charged {
+    Charged { payer, amount: amount * 100 }
+}
+
+#[purlin::event(upcast = [to_cents], tag = payer, subject = payer)]
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Charged {
+    payer: String,
+    amount: u64,
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_event_keeps_its_version_tags_and_subject_through_a_pipeline() {
+    let cluster = TestCluster::builder().voters(1).start(1).await;
+    let scope = scope(&cluster.nodes[&1]).await;
+    let euros = r#"{"payer":"ann","amount":5}"#;
+    let old = NewEvent::new("Charged", euros).tag("payer:ann").subject("payer:ann");
+    let new = NewEvent::of(&Charged { payer: "ann".into(), amount: 500 });
+    scope.append([old.stream("in"), new.stream("in")]).await.unwrap();
+    let source = || EventSource::new(&scope).query(Query::stream("in"));
+    let sink = || EventSink::new(&scope, "Charged").stream("out");
+    let to_json = async |it: Charged| toml::Value::try_from(it);
+    let _runs = [
+        TestRun::start_on(
+            &TestStore::default(),
+            "c",
+            Pipeline::read("c", source()).each("json", to_json).to(sink()),
+        ),
+        TestRun::start_on(
+            &TestStore::default(),
+            "a",
+            Pipeline::read::<Message>("a", source()).to(sink()),
+        ),
+        TestRun::start_on(
+            &TestStore::default(),
+            "b",
+            Pipeline::read::<Box<Charged>>("b", source()).to(sink()),
+        ),
+    ];
+    write(&sink(), [at(1, euros), at(2, "").with_header("event-forgotten", "true")]).await;
+    let all = async || {
+        Some(scope.read(Query::stream("out")).await.ok()?.events).filter(|it| it.len() == 7)
+    };
+    for event in eventually("all events arrive", all).await {
+        assert_eq!(event.decode::<Charged>().unwrap().amount, 500);
+        assert_eq!(
+            (Vec::from_iter(event.tags()), event.subject()),
+            (vec!["payer:ann"], Some("payer:ann"))
+        );
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_typed_step_refuses_an_event_of_another_type_with_the_same_fields() {
+    let cluster = TestCluster::builder().voters(1).start(1).await;
+    let (scope, sink) = (scope(&cluster.nodes[&1]).await, TestSink::default());
+    scope.append(NewEvent::new("Refunded", r#"{"payer":"ann","amount":5}"#)).await.unwrap();
+    let run = TestRun::start_on(
+        &TestStore::default(),
+        "a",
+        Pipeline::read::<Charged>("a", EventSource::new(&scope)).to(sink),
+    );
+    until("the event is a dead letter", || {
+        format!("{:?}", run.store().dead_letters()).contains("not Charged")
+    })
+    .await;
+    cluster.stop().await;
+}

@@ -2,15 +2,21 @@
 
 use std::time::Duration;
 
+use futures_util::TryStreamExt as _;
 use purlin::{
     LocalNode,
     events::{Event, Scope},
     tables::{
-        ChangeKind, Comparison, Consistency, Definition, Json, Table, TableError, Tables,
-        Transaction, limits,
+        ChangeKind, ColumnType, Comparison, Consistency, Definition, Json, Table, TableError,
+        Tables, Transaction, limits, read_backup_page,
     },
 };
 use purlin_core::Outcome;
+use purlin_host::{
+    BackupPart as _,
+    contents::{Contents, Edit},
+    selection::Selection,
+};
 use purlin_testkit::{TestCluster, eventually, in_time};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
@@ -327,4 +333,147 @@ async fn a_projection_into_tables_counts_each_event_once_also_after_a_rebuild() 
     sum_with::<1>(&scope, tables, 20).await;
     sum_with::<3>(&scope, tables, 90).await;
     cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_plain_write_of_a_row_that_its_transaction_has_read_is_refused() {
+    let (_dir, node, users) = with_users().await;
+    let (tables, before) = (node.tables(), users.get(&1).await.unwrap());
+    for reads_range in [false, true] {
+        let moved = tables.transact(async |tx| {
+            match reads_range {
+                true => drop(tx.all(&users.query()).await?),
+                false => drop(tx.get(&users, &1).await?),
+            }
+            // The transaction fails even if it ignores the refusal.
+            users.put(&user(1, "Nowhere", 1)).await.unwrap_err();
+            tx.put(&users, &user(900, "Nowhere", 1))
+        });
+        assert!(moved.await.unwrap_err().to_string().contains("`tx.put`"));
+    }
+    assert_eq!((users.get(&1).await.unwrap(), users.get(&900).await.unwrap()), (before, None));
+    let unrelated = tables.transact(async |tx| {
+        tx.get(&users, &1).await?;
+        users.put(&user(901, "Nowhere", 1)).await
+    });
+    unrelated.await.unwrap();
+}
+
+#[tokio::test]
+async fn a_renamed_indexed_field_is_refused_until_its_old_index_is_removed() {
+    #[derive(Debug, purlin::Row, Serialize, Deserialize)]
+    #[row(table = "users", upgrade = [rename])]
+    struct Renamed {
+        #[row(key)]
+        id: u64,
+        email: String,
+        #[row(index)]
+        town: String,
+        age: u8,
+    }
+    fn rename(User { id, email, city, age }: User) -> Renamed {
+        Renamed { id, email, town: city, age }
+    }
+    let (_dir, node, users) = with_users().await;
+    let error = node.tables().open::<Renamed>().await.unwrap_err().to_string();
+    assert!(error.contains("purlin table index remove users city,age"), "{error}");
+    users.put(&user(900, "Bern", 1)).await.unwrap();
+    users.remove_index(["city", "age"]).await.unwrap();
+    let renamed = node.tables().open::<Renamed>().await.unwrap();
+    renamed.put(&rename(user(901, "Rome", 1))).await.unwrap();
+}
+
+#[tokio::test]
+async fn old_code_that_reads_and_writes_a_row_keeps_a_new_field() {
+    let (_dir, node, users) = with_users().await;
+    let (tables, json) = (node.tables(), node.tables().table("users").await.unwrap());
+    for id in 1..=5 {
+        let row = format!(r#"{{"id":{id},"email":"{id}","city":"","age":1,"tier":"gold"}}"#);
+        json.put(&Json::parse(row).unwrap()).await.unwrap();
+    }
+    let update = tables.transact(async |tx| {
+        tx.get(&users, &1).await?;
+        tx.all(&users.query().ge("id", &2).le("id", &3)).await?;
+        tx.delete(&users, &3)?;
+        [1, 1, 2, 3, 4].into_iter().try_for_each(|id| tx.put(&users, &user(id, "Bern", 2)))
+    });
+    update.await.unwrap();
+    let revision = users.entry(&5).await.unwrap().unwrap().revision;
+    users.put(&user(5, "Bern", 2)).if_revision(revision).await.unwrap();
+    let gold = json.query().eq("city", "Bern").eq("tier", "gold");
+    let keys = gold.all().await.unwrap().into_iter().map(|row| json.key_of(&row).unwrap());
+    assert_eq!(Vec::from_iter(keys.map(|key| key.to_string())), ["1", "2", "5"]);
+    users.put(&user(5, "Bern", 2)).await.unwrap();
+    assert_eq!(gold.all().await.unwrap().len(), 2, "a plain put replaces the row");
+}
+
+#[tokio::test]
+async fn old_code_that_starts_last_keeps_the_new_version_and_indexes() {
+    let (_dir, node, _) = with_users().await;
+    let before = node.tables().open::<IndexedUser>().await.unwrap().info().await.unwrap();
+    assert_eq!(node.tables().open::<User>().await.unwrap().info().await.unwrap(), before);
+}
+
+#[tokio::test]
+async fn a_query_refuses_a_value_of_another_type_than_its_field() {
+    let (_dir, _node, users) = with_users().await;
+    for query in [users.query().eq("id", "1"), users.query().ne("city", &7).scan()] {
+        assert!(matches!(query.all().await, Err(TableError::Invalid(_))));
+    }
+    assert_eq!(ids(users.query().lt("id", &2.5).all().await), [1, 2]);
+    assert_eq!(ids(users.query().where_text("id", Comparison::Eq, "3").all().await), [3]);
+}
+
+#[tokio::test]
+async fn a_cursor_continues_only_its_own_query() {
+    let (_dir, _node, users) = with_users().await;
+    let oslo = || users.query().eq("city", "Oslo");
+    let next = oslo().gt("age", &0).backward().limit(1).page().await.unwrap().next.unwrap();
+    assert_eq!(ids(oslo().gt("age", &1).backward().after(&next).all().await), [3, 1]);
+    let osaka = users.query().eq("city", "Osaka").gt("age", &0).backward();
+    for other in [osaka, oslo().gt("age", &0), users.query().backward()] {
+        assert!(matches!(other.after(&next).all().await, Err(TableError::Invalid(_))));
+    }
+}
+
+/// Declares one type. `any` removes it.
+async fn declare(table: &Table<Json>, field: &str, name: &str) -> Result<(), TableError> {
+    let types = [(field.to_owned(), ColumnType::parse(name))].into();
+    table.declare_types(&types).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_declared_type_is_checked_until_it_or_its_table_is_removed() {
+    let (_dir, node, _) = with_users().await;
+    let (tables, definition) = (node.tables(), Definition::new("zips", ["id"]));
+    let put = async |row: &str| tables.create(&definition).await?.put(&Json::parse(row)?).await;
+    put(r#"{"id":1,"zip":"007"}"#).await.unwrap();
+    let zips = tables.table("zips").await.unwrap();
+    assert!(declare(&zips, "zip", "number").await.unwrap_err().to_string().contains("the row 1"));
+    declare(&zips, "zip", "text").await.unwrap();
+    declare(&zips, "n", "number").await.unwrap();
+    assert!(declare(&zips, "n", "text").await.unwrap_err().to_string().contains("any first"));
+    declare(&zips, "n", "any").await.unwrap();
+    put(r#"{"id":2,"zip":null,"n":"a"}"#).await.unwrap();
+    assert!(matches!(put(r#"{"id":3,"zip":7}"#).await, Err(TableError::Invalid(_))));
+    let query = tables.table("zips").await.unwrap().query().eq("zip", &7).scan();
+    assert!(matches!(query.all().await, Err(TableError::Invalid(_))));
+    tables.remove("zips").await.unwrap();
+    put(r#"{"id":3,"zip":7}"#).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_table_that_is_restored_under_another_name_keeps_its_types() {
+    let (_dir, node, _) = with_users().await;
+    declare(&node.tables().table("users").await.unwrap(), "age", "number").await.unwrap();
+    let selection = Selection::parse(Some("tables/users"), None).unwrap();
+    let edit = Edit { selection, new_name: Some("tables/shop.copy".into()), ..Edit::default() };
+    let pages: Vec<_> = node.tables().export(node.host()).try_collect().await.unwrap();
+    for page in pages {
+        if let Some(page) = read_backup_page(page, &edit, &mut Contents::default()).unwrap() {
+            node.tables().restore(node.host(), page).await.unwrap();
+        }
+    }
+    let copy = node.tables().table("shop.copy").await.unwrap();
+    assert_eq!(Vec::from_iter(copy.column_types()), [("age", ColumnType::Number)]);
 }

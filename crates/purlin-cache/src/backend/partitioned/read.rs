@@ -25,7 +25,7 @@ impl Partitioned {
     /// Returns the local entry in wire form. A key of invalid length is just a miss.
     pub(crate) fn get_packed(&self, key: &Bytes) -> Option<Packed> {
         let now = self.state.node.now();
-        self.store.get(key, now).map(|entry| entry.pack(now))
+        self.store().get(key, now).map(|entry| entry.pack(now))
     }
 
     /// Looks up a key that is not stored here: on its other owners, nearest first, and then on its
@@ -69,8 +69,11 @@ impl Partitioned {
             };
         };
         let entry = packed.clone().unpack(node.now());
+        if self.state.removed_at(key, &entry).is_some() {
+            return Ok(None);
+        }
         if node.observe(entry.version).is_ok() && is_mine {
-            self.store.merge(key.clone(), entry.clone()).ok();
+            self.merge(key, entry.clone()).ok();
         } else if let Some((copies, generation)) = copies
             && entry.has_fresh_value(node.now())
         {

@@ -39,13 +39,12 @@ impl Partitioned {
         epoch: u64,
         drops_strays: bool,
     ) -> Result<(), TransferError> {
-        let store = &self.store;
         let (replicas, rate) = {
             let config = self.state.config.read();
             (config.replicas, config.move_bytes_per_second)
         };
         let transfers: Vec<Transfer<Bytes>> = {
-            let mut keys: Vec<Bytes> = store.iter().map(|(key, _)| key).collect();
+            let mut keys: Vec<Bytes> = self.store().iter().map(|(key, _)| key).collect();
             keys.sort_unstable();
             self.state.node.placement().transfers(keys, replicas)
         };
@@ -61,7 +60,7 @@ impl Partitioned {
         }
         let versions: Vec<_> = strays
             .iter()
-            .filter_map(|key| Some((key, store.get(key, self.state.node.now())?.version)))
+            .filter_map(|key| Some((key, self.store().get(key, self.state.node.now())?.version)))
             .collect();
         for (to, keys) in &by_target {
             for batch in keys.chunks(BATCH_KEYS) {
@@ -79,7 +78,7 @@ impl Partitioned {
         }
         if drops_strays {
             for (key, version) in versions {
-                store.forget(key, version);
+                self.store().forget(key, version);
             }
         }
         Ok(())
@@ -87,10 +86,11 @@ impl Partitioned {
 
     /// Offers a batch and sends the requested entries. Returns the number of bytes sent.
     async fn send_batch(&self, to: &NodeName, keys: &[Bytes]) -> Result<usize, MemberCallError> {
-        let store = &self.store;
         let now = self.state.node.now();
-        let entries: Vec<_> =
-            keys.iter().filter_map(|key| Some((key.clone(), store.get(key, now)?))).collect();
+        let entries: Vec<_> = keys
+            .iter()
+            .filter_map(|key| Some((key.clone(), self.store().get(key, now)?)))
+            .collect();
         let offered: Vec<_> = entries.iter().map(|(k, e)| (k.clone(), e.version)).collect();
         let options = CallOptions { channel: ChannelId::BULK, ..BATCH_WITHIN.into() };
         let rpc = self.state.node.rpc();
@@ -120,9 +120,8 @@ impl Partitioned {
     /// Returns the indexes of the offered entries that are missing or older on this node.
     pub(crate) fn missing_indexes(&self, offered: &[(Bytes, HlcTimestamp)]) -> Vec<u32> {
         let now = self.state.node.now();
-        let store = &self.store;
         let lacks = |key: &Bytes, version: HlcTimestamp| {
-            store.get(key, now).is_none_or(|stored| stored.version < version)
+            self.store().get(key, now).is_none_or(|stored| stored.version < version)
         };
         (0_u32..)
             .zip(offered)

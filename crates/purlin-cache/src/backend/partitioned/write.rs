@@ -11,10 +11,12 @@ use purlin_ring::key_hash;
 
 use super::{Partitioned, RETRY_EVERY, call_options};
 use crate::{
+    backend::CacheState,
     config::KEY_BYTES_MAX,
     entry::{Change, ChangeResult, Entry, Packed},
     error::CacheError,
     stats::count,
+    store::Store,
     wire::{CHANGE, CLEAR, STORE, Spec, StoreCondition},
 };
 
@@ -26,6 +28,24 @@ pub(crate) enum OnNewerVersion {
     Overwrite,
     /// The stored entry was decided after this write and includes or supersedes it, so it is kept.
     Keep,
+    /// The order of the two values in their source is unknown, so the key is removed.
+    Remove,
+}
+
+/// A write that some owner has not confirmed. If it fails or is dropped, that owner may keep an
+/// older value, so those are then removed.
+struct Unconfirmed<'a> {
+    state: &'a CacheState,
+    key: &'a Bytes,
+    version: Option<HlcTimestamp>,
+}
+
+impl Drop for Unconfirmed<'_> {
+    fn drop(&mut self) {
+        if let Some(version) = self.version {
+            self.state.record_removal(Some(self.key), version);
+        }
+    }
 }
 
 impl Partitioned {
@@ -42,7 +62,10 @@ impl Partitioned {
             let config = self.state.config.read();
             (config.within, config.replicas)
         };
-        self.drop_copy(key);
+        self.drop_copies(Some(key));
+        self.state.flights.mark_stale(key);
+        self.state.record_write(key, &entry);
+        let mut unconfirmed = Unconfirmed { state: &self.state, key, version: Some(entry.version) };
         let deadline = Deadline::after(node.now(), within);
         let attempt_within = (within / 4).max(Duration::from_millis(100));
         let mut confirmed: Vec<NodeName> = Vec::new();
@@ -73,13 +96,19 @@ impl Partitioned {
             if let Some(version) = later {
                 node.hlc.observe(version, node.clock.wall())?;
                 entry.version = node.stamp()?;
+                if on_newer == OnNewerVersion::Remove {
+                    entry = Entry::removed(entry.version, node.now());
+                }
+                self.state.record_write(key, &entry);
+                unconfirmed.version = Some(entry.version);
                 may_be_elsewhere |= !confirmed.is_empty();
                 confirmed.clear();
             }
             let present = node.placement().owners(key_hash(key), replicas);
             if !present.is_empty() && present.iter().all(|owner| confirmed.contains(owner)) {
                 // Drop any copy that was fetched while the write was in flight.
-                self.drop_copy(key);
+                self.drop_copies(Some(key));
+                unconfirmed.version = None;
                 return Ok(());
             }
             if deadline.is_past(node.now()) {
@@ -178,13 +207,13 @@ impl Partitioned {
     /// Applies a conditional change as the first owner and replicates the result to the other
     /// owners.
     async fn decide(&self, key: &Bytes, change: Change) -> Result<ChangeResult, CacheError> {
-        let store = &self.store;
-        if store.get(key, self.state.node.now()).is_none() {
+        if self.store().get(key, self.state.node.now()).is_none() {
             // This node may have just become the owner, so the entry may still be on other nodes.
             let _found = self.get_remote(key).await?;
         }
         let now = self.state.node.now();
-        let (changed, result) = store
+        let (changed, result) = self
+            .store()
             .update(key.clone(), |existing| self.state.apply_change(&change, existing, now))?;
         if let Some(entry) = changed {
             self.write_to_owners(key, entry, OnNewerVersion::Keep).await?;
@@ -221,7 +250,6 @@ impl Partitioned {
         entries: Vec<(Bytes, Packed)>,
         condition: StoreCondition,
     ) -> Result<Option<HlcTimestamp>, Rejection> {
-        let store = &self.store;
         let max = self.state.config.read().value_bytes_max;
         let now = self.state.node.now();
         let mut later = None;
@@ -238,21 +266,23 @@ impl Partitioned {
             let entry = packed.unpack(now);
             let version = entry.version;
             // A near copy may remain from before this node owned the key.
-            self.drop_copy(&key);
-            let invalidated_key = key.clone();
+            self.drop_copies(Some(&key));
             let refused = |error: CacheError| Rejection::here(error.to_string());
             match condition {
-                StoreCondition::Copy => later = later.max(store.merge(key, entry).err()),
+                StoreCondition::Copy => later = later.max(self.merge(&key, entry).err()),
                 StoreCondition::IfLater => {
-                    let merged = self.write_and_invalidate(Some(&invalidated_key), version, || {
-                        let outcome = store.merge(key, entry);
+                    self.state.flights.mark_stale(&key);
+                    let merged = self.write_and_invalidate(Some(&key), version, || {
+                        let outcome = self.merge(&key, entry);
                         (outcome, outcome.is_ok())
                     });
                     later = later.max(merged.map_err(refused)?.err());
                 }
                 StoreCondition::IfStill { seen, began } => {
-                    let filled = self.write_and_invalidate(Some(&invalidated_key), version, || {
-                        ((), store.fill_remote(key, entry, seen, began))
+                    let fill =
+                        |store: &Store, key, entry| store.fill_remote(key, entry, seen, began);
+                    let filled = self.write_and_invalidate(Some(&key), version, || {
+                        ((), self.admit(&key, entry, fill) == Ok(true))
                     });
                     filled.map_err(refused)?;
                 }
@@ -288,10 +318,9 @@ impl Partitioned {
     /// Clears this node's entries and near copies.
     pub(crate) fn clear_local(&self) -> Result<(), CacheError> {
         let version = self.state.node.stamp()?;
-        if let Some(copies) = self.copies.get() {
-            copies.invalidate_all();
-        }
-        self.write_and_invalidate(None, version, || (self.store.clear(version), true))
+        self.drop_copies(None);
+        self.state.flights.mark_all_stale();
+        self.write_and_invalidate(None, version, || (self.store().clear(version), true))
     }
 
     /// Runs `change` on this node's part of a partitioned cache. If it reports a modification and
@@ -308,10 +337,10 @@ impl Partitioned {
         self.state.node.write_and_invalidate(self.state.invalidation(key, version), change)
     }
 
-    /// Invalidates the local near copy when a write to `key` passes through this node.
-    fn drop_copy(&self, key: &Bytes) {
+    /// Invalidates the local near copy of `key`, or all near copies.
+    pub(super) fn drop_copies(&self, key: Option<&Bytes>) {
         if let Some(copies) = self.copies.get() {
-            copies.invalidate(key);
+            key.map_or_else(|| copies.invalidate_all(), |key| copies.invalidate(key));
         }
     }
 }

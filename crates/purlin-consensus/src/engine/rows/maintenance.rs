@@ -4,10 +4,12 @@ use std::{
     convert::Infallible,
     io,
     sync::{Arc, atomic::Ordering},
+    thread,
     time::Duration,
 };
 
 use purlin_rows::{Fault, Frozen, Label, Scrub};
+use purlin_store::{Disk, disk::Pace};
 use tokio::time::Instant;
 
 use super::{RowStore, Unsaved};
@@ -105,8 +107,8 @@ impl Engine {
             return Ok(false);
         };
         let applied = Arc::clone(&self.0.applied);
-        let written = store.files.run(move |_, _| {
-            let written = frozen.write(&label).map_err(io::Error::other)?;
+        let written = store.files.run(move |disk, _| {
+            let written = in_own_arena(disk, || frozen.write(&label))?.map_err(io::Error::other)?;
             if let Some(rows) = applied.write().machine.disk_rows_mut() {
                 rows.rebase(written.clone());
             }
@@ -122,6 +124,19 @@ impl Engine {
         drop(self.0.raft.trigger().snapshot().await);
         Ok(true)
     }
+}
+
+/// Runs `write` on a new thread. glibc gives that thread the memory which the last one has freed. In a pool, each
+/// thread would keep the 50 MB of its own last checkpoint.
+fn in_own_arena<T: Send>(disk: &dyn Disk, write: impl FnOnce() -> T + Send) -> io::Result<T> {
+    if matches!(disk.pace(), Pace::Sleeps(_)) {
+        return Ok(write());
+    }
+    thread::scope(|scope| {
+        let thread =
+            thread::Builder::new().name("purlin-rows".into()).spawn_scoped(scope, write)?;
+        thread.join().map_err(|_panic| io::Error::other("a checkpoint has panicked"))
+    })
 }
 
 /// Begins a checkpoint of the applied state, unless there is nothing to write.

@@ -202,7 +202,16 @@ fn describe<'a>(step: &'a Step, survey: &Survey) -> (&'static str, Option<&'a No
             ("empty", Some(node), format!("no copy survives: it starts EMPTY on {node}"))
         }
         Remedy::Abandon if step.group.starts_with(Shards::GROUP_PREFIX) => {
-            ("abandon", None, "no copy survives, and no store keeps its data there".to_owned())
+            // Once its record is gone, the next round finds these logs unused.
+            let text = match Vec::from_iter(
+                survey.replicas.keys().filter(has_log).map(NodeName::as_str),
+            ) {
+                none if none.is_empty() => {
+                    "no copy survives, and no store keeps its data there".to_owned()
+                }
+                nodes => describe_unused(&nodes.join(", ")),
+            };
+            ("abandon", None, text)
         }
         Remedy::Abandon => {
             ("abandon", None, "no copy survives: it starts EMPTY at its next use".to_owned())
@@ -226,12 +235,7 @@ fn describe<'a>(step: &'a Step, survey: &Survey) -> (&'static str, Option<&'a No
                 "works; the logs on {discarding} belong to an earlier history of it, and are discarded with the writes that only they have"
             ),
         ),
-        Remedy::Unused => {
-            let text = format!(
-                "no store has this shard since a recovery; the logs on {discarding} are discarded with their writes"
-            );
-            ("discard", None, text)
-        }
+        Remedy::Unused => ("discard", None, describe_unused(&discarding)),
         Remedy::Unopened(node) if survey.replicas[node][&step.group].log == 0 => {
             let text = format!(
                 "only {node} has a copy, and its log is damaged: stop it, run `purlin raft log repair`, start it and repeat"
@@ -246,6 +250,12 @@ fn describe<'a>(step: &'a Step, survey: &Survey) -> (&'static str, Option<&'a No
             ),
         ),
     }
+}
+
+fn describe_unused(nodes: &str) -> String {
+    format!(
+        "no store has this shard since a recovery; the logs on {nodes} are discarded with their writes"
+    )
 }
 
 #[cfg(test)]
@@ -302,6 +312,19 @@ mod tests {
         ]);
         let finding = report(&survey.recovery()[0], &survey).finding;
         assert!(finding.contains("the log on n2 belongs to an earlier history"), "{finding}");
+    }
+
+    #[test]
+    fn a_preview_names_the_logs_of_a_recorded_shard_that_no_store_has() {
+        let mut survey = survey(vec![voter(1)]);
+        let group = format!("{}s.k9.0", Shards::GROUP_PREFIX);
+        let mut step = survey.recovery().remove(0);
+        (step.group, step.remedy) = (group.clone(), Remedy::Abandon);
+        assert!(report(&step, &survey).finding.starts_with("no copy survives"));
+        survey
+            .replicas
+            .insert(node(2), [(group, Replica { is_excluded: true, ..voter(2) })].into());
+        assert!(report(&step, &survey).finding.contains("the logs on n2 are discarded"));
     }
 
     #[test]

@@ -54,6 +54,9 @@ pub struct Export {
     /// Also reads a retired shard. That is the newest copy if a recovery has lost its successors.
     #[n(2)]
     pub if_retired: Option<bool>,
+    /// Also reads a shard that is not open yet. The caller knows that it is filled.
+    #[n(3)]
+    pub if_filling: Option<bool>,
 }
 
 /// A part of a shard's state.
@@ -74,6 +77,9 @@ pub struct Batch {
     /// Whether the shard is retired, and so needs no freezing.
     #[n(4)]
     pub is_retired: Option<bool>,
+    /// The time from which the remaining times count. Release 0.1.2 lacks it.
+    #[n(5)]
+    pub now: Option<LogTime>,
 }
 
 /// Copied state. It is stored in logs and backups.
@@ -156,7 +162,7 @@ impl Coordination {
             && self.export_keys(&mut at, &mut batch, &mut bytes)
             && leases_for.is_none_or(|count| self.export_leases(count, &mut at, &mut batch, bytes));
         let is_retired = self.shard.map(|shard| shard.stage == Stage::Retired);
-        Batch { next: Some(at), is_retired, ..batch }
+        Batch { next: Some(at), is_retired, now: Some(self.now), ..batch }
     }
 
     fn export_changes(&self, at: &mut Position, batch: &mut Batch, bytes: &mut usize) -> bool {

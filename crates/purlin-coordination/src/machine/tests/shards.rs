@@ -31,8 +31,12 @@ fn lock(name: &str) -> Command {
 /// Copies one batch into `targets`, and returns whether it was complete.
 fn copy(source: &Group, at: &mut Position, targets: &mut [Group], is_last: bool) -> bool {
     let count = u32::try_from(targets.len()).unwrap();
-    let export =
-        Export { from: at.clone(), leases_for: is_last.then_some(count), if_retired: None };
+    let export = Export {
+        from: at.clone(),
+        if_filling: None,
+        leases_for: is_last.then_some(count),
+        if_retired: None,
+    };
     let answer = source.machine().query(&export.to_query()).unwrap().answer;
     let batch: Batch = decode_whole(&answer).unwrap();
     for (index, target) in (0..).zip(targets) {

@@ -8,6 +8,7 @@ use std::{
 };
 
 use purlin_command::{CommandResult, Failure, files};
+use purlin_tables::ColumnType;
 
 use super::WriteLine;
 use crate::commands::{
@@ -32,6 +33,7 @@ struct Column {
     /// Whether a value is a number, a boolean, an array or an object.
     has_literal: bool,
     has_plain_text: bool,
+    is_key: bool,
 }
 
 impl CsvWriter {
@@ -86,6 +88,7 @@ impl CsvWriter {
         if self.rows == 0 {
             key.iter().try_for_each(|field| self.column(field).map(drop))?;
         }
+        self.columns.iter_mut().for_each(|it| it.is_key = key.contains(&it.name));
         let names = self.columns.iter().map(|it| text_cell(&it.name, cell::needs_mark(&it.name)));
         let bom = if has_bom { "\u{feff}" } else { "" };
         write_line(&format!("{bom}{}", names.collect::<Vec<_>>().join(separator)))?;
@@ -110,7 +113,7 @@ impl CsvWriter {
 impl Column {
     fn cell(&self, value: &str) -> Result<String, Failure> {
         if !value.starts_with('"') {
-            return Ok(if value == "null" { String::new() } else { quoted(value) });
+            return Ok(literal_cell(value));
         }
         let text = json::text_of(value).ok_or_else(|| {
             let name = cell::shown(&self.name);
@@ -120,7 +123,20 @@ impl Column {
         })?;
         // One cell of plain text makes import read its whole column as text.
         let looks_typed = !self.has_plain_text && cell::literal(&text).is_some();
-        Ok(text_cell(&text, self.has_literal || looks_typed || cell::needs_mark(&text)))
+        let is_marked = self.has_literal || looks_typed || cell::needs_mark(&text);
+        // Without quotes, import would refuse the row as a repeated header, or a later one as the totals.
+        if !is_marked && self.is_key && (text == self.name || cell::is_numeric(&text)) {
+            return Ok(in_quotes(&text));
+        }
+        Ok(text_cell(&text, is_marked))
+    }
+}
+
+fn literal_cell(json: &str) -> String {
+    match ColumnType::of(json) {
+        Some(ColumnType::Number) if !cell::is_number(json) => json.replace(['e', 'E'], "e+"),
+        _ if json == "null" => String::new(),
+        _ => quoted(json),
     }
 }
 
@@ -131,9 +147,13 @@ fn text_cell(text: &str, is_marked: bool) -> String {
 // `csv::Writer` would not quote the spaces around a value, which import removes.
 fn quoted(cell: &str) -> String {
     match cell.contains([',', ';', '\t', '|', '"', '\r', '\n']) || cell.trim() != cell {
-        true => format!("\"{}\"", cell.replace('"', "\"\"")),
+        true => in_quotes(cell),
         false => cell.to_owned(),
     }
+}
+
+fn in_quotes(cell: &str) -> String {
+    format!("\"{}\"", cell.replace('"', "\"\""))
 }
 
 fn parse(row: &str) -> Result<Fields<'_>, Failure> {

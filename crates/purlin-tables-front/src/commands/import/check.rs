@@ -1,17 +1,17 @@
 //! Checks the rows of a file for what a node would refuse only after it has stored earlier rows.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     hash::{BuildHasher as _, RandomState},
 };
 
-use purlin_api::tables::TableReport;
 use purlin_command::splitter::Object;
 use purlin_tables::{
-    encode_value,
+    ColumnType, encode_value,
     limits::{INDEXED_BYTES_MAX, KEY_BYTES_MAX, ROW_BYTES_MAX},
 };
 
+use super::known::{KnownFields, Origin};
 use crate::commands::{
     cell::shown,
     json::{self, Fields},
@@ -23,6 +23,11 @@ const VALUES_MAX: usize = 3_000_000;
 pub(super) struct Checker<'a> {
     /// The key, and then the indexes.
     rules: Vec<Rule<'a>>,
+    /// The known types. A stored type is removed after its first warning.
+    types: BTreeMap<String, (ColumnType, Origin)>,
+    /// The typed fields that may be nested.
+    paths: Vec<&'a str>,
+    warnings: Vec<String>,
     /// The line of each key and unique value, by its hash. The hashes differ between runs, so a
     /// collision, which is very rare, does not refuse a file twice.
     lines: HashMap<u64, u64>,
@@ -40,12 +45,22 @@ struct Rule<'a> {
 }
 
 impl<'a> Checker<'a> {
-    pub(super) fn new(table: &'a TableReport) -> Self {
+    pub(super) fn new(KnownFields { table, types, .. }: &'a KnownFields<'a>) -> Self {
         let indexes = table.indexes.iter().filter(|it| it.state != "failed");
         let all = [(&table.key, true)].into_iter().chain(indexes.map(|it| (&it.fields, it.unique)));
         let rules = all.map(|(fields, is_unique)| Rule { fields, is_unique, is_used: false });
-        let (lines, hasher) = Default::default();
-        Self { rules: rules.collect(), lines, hasher, full_at: None, rows: 0 }
+        let (lines, hasher, warnings) = Default::default();
+        let paths = types.keys().map(String::as_str).filter(|it| it.contains('.')).collect();
+        Self {
+            rules: rules.collect(),
+            types: types.clone(),
+            paths,
+            warnings,
+            lines,
+            hasher,
+            full_at: None,
+            rows: 0,
+        }
     }
 
     pub(super) fn check(&mut self, Object { line, text }: &Object) -> Result<(), String> {
@@ -61,9 +76,34 @@ impl<'a> Checker<'a> {
             return Err(format!("line {line}: row of {size} bytes exceeds limit {ROW_BYTES_MAX}"));
         }
         self.rows += 1;
+        self.check_types(&fields, *line)?;
         (0..self.rules.len())
             .try_for_each(|rule| self.check_rule(rule, &fields, *line))
             .map_err(|why| format!("line {line}: {why}"))
+    }
+
+    /// Refuses a value against a declared type. A type that only the stored rows show gives a warning.
+    fn check_types(&mut self, row: &Fields<'_>, line: u64) -> Result<(), String> {
+        let nested = self.paths.iter().filter_map(|path| Some((*path, row.get(path)?)));
+        for (field, json) in row.0.iter().map(|it| (it.0.as_str(), it.1)).chain(nested) {
+            let Some(&(expected, origin)) = self.types.get(field).filter(|it| !it.0.allows(json))
+            else {
+                continue;
+            };
+            let (name, json) = (shown(field), json::on_one_line(json));
+            let text = format!(
+                "line {line}: field {name} is {json:.40}, but {}",
+                origin.explain(expected)
+            );
+            if origin == Origin::Declared {
+                return Err(text);
+            }
+            self.warnings.push(format!(
+                "warning: {text}; keys, unique indexes and queries tell the types apart"
+            ));
+            self.types.remove(field);
+        }
+        Ok(())
     }
 
     fn check_rule(&mut self, number: usize, row: &Fields<'_>, line: u64) -> Result<(), String> {
@@ -115,6 +155,7 @@ impl<'a> Checker<'a> {
 
     /// Returns the number of rows.
     pub(super) fn finish(self, notes: &mut Vec<String>) -> u64 {
+        notes.extend(self.warnings);
         for rule in self.rules.iter().filter(|it| !it.is_used && self.rows > 0) {
             let index = rule.fields.join(",");
             notes.push(format!("warning: no row has the fields of index {index}"));

@@ -2,53 +2,22 @@
 //!
 //! The header is the first row that names the table's key. This tells it apart from titles.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use purlin_api::tables::{RawJson, TableReport};
+use std::collections::BTreeMap;
 
 use super::{
     input::Input,
+    known::KnownFields,
     records::{Record, Records},
 };
-use crate::commands::{
-    cell::{self, shown},
-    json::Fields,
-};
+use crate::commands::cell::{self, shown};
 
 /// The number of rows among which the header must be.
 const SEARCHED_ROWS: usize = 100;
 
-/// What the table's definition and a sample of its rows say about the fields.
-pub(super) struct KnownFields<'a> {
-    key: &'a [String],
-    /// The fields of the key and the indexes, and then those of the sample.
-    names: Vec<String>,
-    sample: Vec<Fields<'a>>,
-}
-
-impl<'a> KnownFields<'a> {
-    pub(super) fn new(table: &'a TableReport, sample: &'a [RawJson]) -> Self {
-        let defined = table.key.iter().chain(table.indexes.iter().flat_map(|it| &it.fields));
-        let sample: Vec<_> = sample.iter().filter_map(|row| Fields::parse(row).ok()).collect();
-        let stored: BTreeSet<_> = sample.iter().flat_map(|it| &it.0).map(|it| &it.0).collect();
-        let names = defined.cloned().chain(stored.into_iter().cloned()).collect();
-        Self { key: &table.key, names, sample }
-    }
-
-    pub(super) fn is_key(&self, field: &str) -> bool {
-        self.key.iter().any(|it| it == field)
-    }
-
-    /// Whether the sample has values of `field`, and all of them pass `test`.
-    pub(super) fn all_stored(&self, field: &str, test: fn(&str) -> bool) -> bool {
-        let values = self.sample.iter().filter_map(|row| row.get(field));
-        let mut values = values.filter(|it| *it != "null").peekable();
-        values.peek().is_some() && values.all(test)
-    }
-
+impl KnownFields<'_> {
     fn is_header(&self, record: &Record) -> bool {
         let has = |name: &str| record.cells.iter().any(|it| is_same_name(cell::unmarked(it), name));
-        self.key.iter().all(|it| has(it) || it.split_once('.').is_some_and(|it| has(it.0)))
+        self.table.key.iter().all(|it| has(it) || it.split_once('.').is_some_and(|it| has(it.0)))
     }
 
     /// Returns the field of a column. An exact name in the header takes precedence over a similar one.
@@ -95,7 +64,7 @@ impl Header {
             let first = shown(head.trim_start().split(['\r', '\n']).next().unwrap_or_default());
             return Err(format!(
                 "line 1: no header names the key {} of the table; the file begins with {first}: add or rename the column, or pass --separator",
-                known.key.join(",")
+                known.table.key.join(",")
             ));
         };
         if record.line > 1 + u64::from(declared.is_some()) {
@@ -130,10 +99,34 @@ impl Header {
         Ok(records.map(|record| record.and_then(|it| self.check(it))))
     }
 
+    /// Warns of a valid record that is probably another header, or rows that stray quotes have joined.
+    pub(super) fn doubt(&self, Record { line, cells, .. }: &Record) -> Option<String> {
+        let separators = self.fields.len().checked_sub(1).filter(|it| *it > 0)?;
+        let holds_rows = |cell: &&String| {
+            let breaks = cell.matches('\n').count();
+            breaks > 0 && cell.matches(char::from(self.separator)).count() == breaks * separators
+        };
+        if let Some(cell) = cells.iter().find(holds_rows) {
+            return Some(format!(
+                "warning: line {line}: quotes join several lines into the cell {}: if these are rows, write each \
+                 quote twice, in a cell with quotes around it",
+                shown(cell)
+            ));
+        }
+        let mut names = cells.iter().zip(&self.record.cells);
+        names.all(|(cell, name)| is_same_name(cell, name)).then(|| {
+            format!("warning: line {line}: the row looks like the header: remove it if it is one")
+        })
+    }
+
     fn check(&self, record: Record) -> Result<Record, String> {
-        let Record { line, cells } = &record;
+        let Record { line, cells, quoted } = &record;
         let width = self.fields.iter().rposition(Option::is_some).map_or(0, |last| last + 1);
         let is_unnamed = |at: &usize| self.fields.get(*at).is_none_or(Option::is_none);
+        // An export adds quotes to a row that equals the header.
+        let is_data = quoted.iter().zip(&self.record.quoted).any(|(own, header)| own > header);
+        // Files that were joined keep their byte order marks.
+        let unmarked = cells.iter().map(|it| it.trim_start_matches('\u{feff}'));
         let cause = match (0..cells.len()).filter(is_unnamed).find(|at| !cells[*at].is_empty()) {
             Some(at) if at < self.fields.len() => {
                 format!("column {} has the value {}, but no name", at + 1, shown(&cells[at]))
@@ -146,7 +139,9 @@ impl Header {
             None if cells.len() < width => {
                 format!("the row has only {} of the header's {width} cells", cells.len())
             }
-            None if width > 1 && *cells == self.record.cells => "the header is repeated".to_owned(),
+            None if width > 1 && unmarked.eq(&self.record.cells) && !is_data => {
+                "the header is repeated".to_owned()
+            }
             None => return Ok(record),
         };
         Err(format!("line {line}: {cause}"))

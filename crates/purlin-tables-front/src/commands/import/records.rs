@@ -17,6 +17,8 @@ pub(super) struct Record {
     pub(super) line: u64,
     /// The cells. Spaces around a value remain only if they are inside its quotes.
     pub(super) cells: Vec<String>,
+    /// Whether each cell is in quotes.
+    pub(super) quoted: Vec<bool>,
 }
 
 /// The records that are not empty. Reading can continue after an error about quotes.
@@ -60,7 +62,7 @@ impl<R: Read> Records<R> {
         Self { reader, separator: separator.into(), record, lines, line: 0 }
     }
 
-    fn read(&mut self) -> Result<Option<Vec<String>>, String> {
+    fn read(&mut self) -> Result<Option<Record>, String> {
         let start = self.reader.position().byte();
         let has_record = self.reader.read_record(&mut self.record);
         let length = usize::try_from(self.reader.position().byte() - start).unwrap_or_default();
@@ -71,7 +73,7 @@ impl<R: Read> Records<R> {
         self.line = self.lines.advance(text[..text.len() - body.len()].as_bytes());
         self.lines.advance(body.as_bytes());
         match has_record.map_err(|error| error.to_string())? {
-            true => cells(&self.record, body, self.separator).map(Some),
+            true => parse(&self.record, self.line, body, self.separator).map(Some),
             false => Ok(None),
         }
     }
@@ -83,8 +85,8 @@ impl<R: Read> Iterator for Records<R> {
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             match self.read().transpose()? {
-                Ok(cells) if cells.iter().all(String::is_empty) => {}
-                Ok(cells) => return Some(Ok(Record { line: self.line, cells })),
+                Ok(record) if record.cells.iter().all(String::is_empty) => {}
+                Ok(record) => return Some(Ok(record)),
                 Err(why) => return Some(Err(format!("line {}: {why}", self.line))),
             }
         }
@@ -92,7 +94,13 @@ impl<R: Read> Iterator for Records<R> {
 }
 
 /// Returns the cells of `record`, if its quotes in `text` are valid.
-fn cells(record: &StringRecord, mut text: &str, separator: char) -> Result<Vec<String>, String> {
+fn parse(
+    record: &StringRecord,
+    line: u64,
+    mut text: &str,
+    separator: char,
+) -> Result<Record, String> {
+    let mut quoted = Vec::with_capacity(record.len());
     let (mut fields, mut cells) = (record.iter(), Vec::with_capacity(record.len()));
     while let Some(field) = fields.next() {
         let number = cells.len() + 1;
@@ -115,7 +123,8 @@ fn cells(record: &StringRecord, mut text: &str, separator: char) -> Result<Vec<S
         };
         text = text.strip_prefix(&written).ok_or_else(invalid)?;
         text = text.strip_prefix(separator).unwrap_or(text);
+        quoted.push(written.trim_start_matches(' ').starts_with('"'));
         cells.push(cell);
     }
-    Ok(cells)
+    Ok(Record { line, cells, quoted })
 }

@@ -1,7 +1,8 @@
 use futures_util::FutureExt as _;
+use purlin_tables::ColumnType;
 
 use super::*;
-use crate::commands::{args::ColumnType, cell::Decimal, export::CsvWriter};
+use crate::commands::{cell::Decimal, export::CsvWriter};
 
 /// Returns a table with the key `id`, a unique `email` and an index on `home.city`.
 fn table() -> TableReport {
@@ -16,14 +17,33 @@ fn table() -> TableReport {
     table
 }
 
-/// Returns the rows of `file`, one on each line.
-fn read_with(file: &[u8], options: &CsvOptions, sample: &[RawJson]) -> Result<String, String> {
-    let (table, notes) = (table(), &mut Vec::new());
+/// Returns the rows of `file`, one on each line, and the notes.
+fn read_known(
+    file: &[u8],
+    options: &CsvOptions,
+    known: &KnownFields<'_>,
+) -> Result<(String, String), String> {
+    let notes = &mut Vec::new();
     let input = Input::new(input::spool(file)?, None, notes)?;
-    let source = Source::new(input, None, options, &table, sample, notes)?;
-    source.check(&table, &|| (), notes)?;
+    let source = Source::new(input, None, options, known, notes)?;
+    source.check(known, &|| (), notes)?;
     let rows = source.rows()?.map(|row| Ok(json::on_one_line(&row?.text)));
-    Ok(rows.collect::<Result<Vec<_>, String>>()?.join("\n"))
+    Ok((rows.collect::<Result<Vec<_>, String>>()?.join("\n"), notes.join("\n")))
+}
+
+fn read_with(file: &[u8], options: &CsvOptions, sample: &[RawJson]) -> Result<String, String> {
+    read_known(file, options, &KnownFields::new(&table(), sample)).map(|it| it.0)
+}
+
+fn notes(file: &str, sample: &[RawJson]) -> String {
+    let options = CsvOptions::default();
+    read_known(file.as_bytes(), &options, &KnownFields::new(&table(), sample)).unwrap().1
+}
+
+/// Returns the values of the field `v`, separated by spaces.
+fn values(rows: &str) -> String {
+    let values = rows.lines().map(|row| json::Fields::parse(row).unwrap().get("v").unwrap());
+    values.collect::<Vec<_>>().join(" ")
 }
 
 fn read(file: impl AsRef<[u8]>) -> Result<String, String> {
@@ -33,9 +53,7 @@ fn read(file: impl AsRef<[u8]>) -> Result<String, String> {
 /// Imports a column with these cells, and returns its values, separated by spaces.
 fn column(cells: &[&str], options: &CsvOptions) -> Result<String, String> {
     let rows: String = (1..).zip(cells).map(|(id, cell)| format!("{id};{cell}\n")).collect();
-    let rows = read_with(format!("id;v\n{rows}").as_bytes(), options, &[])?;
-    let values = rows.lines().map(|row| json::Fields::parse(row).unwrap().get("v").unwrap());
-    Ok(values.collect::<Vec<_>>().join(" "))
+    read_with(format!("id;v\n{rows}").as_bytes(), options, &[]).map(|rows| values(&rows))
 }
 
 fn export(rows: &[String]) -> String {
@@ -45,7 +63,7 @@ fn export(rows: &[String]) -> String {
         file.extend([line, "\n"]);
         Ok(())
     };
-    writer.finish(&[], ",", false, &mut write_line).now_or_never().unwrap().unwrap();
+    writer.finish(&table().key, ",", false, &mut write_line).now_or_never().unwrap().unwrap();
     file
 }
 
@@ -95,9 +113,13 @@ fn an_error_names_its_line_and_cause() {
         (b"id,a\n1,\"x\n2,y\n", "line 2: the quote in column 2 is not closed"),
         (b"id,a\n1,\"x\n2,\"y\"\n", "line 2: the quote in column 2 is not closed"),
         (b"id,a\n1,x\nid,a\n", "line 3: the header is repeated"),
+        (b"id,a\nb,x\n\xef\xbb\xbfid,a\n", "line 3: the header is repeated"),
+        (b"id;a;day\n1;1.200;24.12\n", "line 2: column \"a\" has \"1.200\", whose mark may"),
         (b"id,a\n1,x\n,y\n", "line 3: the key \"id\" is empty"),
         (b"id,a\n1,2\n2,3\nTotal,5\n", "line 4: column \"id\" has \"Total\""),
         (b"id;a;b\n1;0,5;1.234\n", "line 2: column \"b\" has \"1.234\", but other columns"),
+        (b"id;a\n1;12.500\n2;999\n", "line 2: column \"a\" has \"12.500\", whose mark may"),
+        (b"id,a\n9,2\n10,3\nYhteensa,5\n", "line 4: column \"id\" has \"Yhteensa\""),
         (b"id,a\n10,x\n1.0e1,y\n", "line 3: line 2 has the same key: id 1.0e1"),
         (b"id,email\n1,\n2,\n3,a\n4,a\n", "line 5: line 4 has the same unique value"),
         (b"{\"id\":1}\n{\"a\":1}", "line 2: the row lacks the key"),
@@ -129,6 +151,9 @@ fn the_type_of_a_column_changes_no_value() {
     for (cells, expected) in [
         (&["007", "12"][..], r#""007" "12""#),
         (&["1.10", "", "-1e99", long], &format!("1.10 null -1e99 {long}")),
+        (&[".097", "-.5", "1"], "0.097 -0.5 1"),
+        (&[",5", "−1,5"], "0.5 -1.5"),
+        (&["12.500", "0.125"], "12.500 0.125"),
         (&["31e659", "12"], r#""31e659" "12""#),
         (&["+49 30 1", "'s-Hertogenbosch", "null"], r#""+49 30 1" "'s-Hertogenbosch" "null""#),
         (&["TRUE", "false", "[1]"], "true false [1]"),
@@ -147,6 +172,9 @@ fn options_resolve_an_ambiguous_column() {
     let typed = |it| CsvOptions { types: vec![("V".to_owned(), it)], ..CsvOptions::default() };
     assert_eq!(column(&["1,234", "1.000"], &decimal(Decimal::Comma)).unwrap(), "1.234 1000");
     assert_eq!(column(&["1,234", "1.000"], &decimal(Decimal::Point)).unwrap(), "1234 1.000");
+    assert_eq!(column(&["2.50", "3"], &decimal(Decimal::Comma)).unwrap(), "2.50 3");
+    let mixed = column(&["2.50", "1.500"], &decimal(Decimal::Comma));
+    assert!(mixed.unwrap_err().starts_with("line 3"));
     assert_eq!(column(&["1", ""], &typed(ColumnType::Text)).unwrap(), r#""1" """#);
     assert!(column(&["1", "n/a"], &typed(ColumnType::Number)).unwrap_err().starts_with("line 3"));
 }
@@ -161,10 +189,99 @@ fn stored_rows_decide_the_names_and_types_of_columns() {
 }
 
 #[test]
+fn a_later_file_keeps_the_stored_types_or_is_refused() {
+    for (stored, cells, expected) in [
+        ("1", ["5551234", "0301234"], Err("line 3: column \"v\" has \"0301234\", but the stored")),
+        ("1", ["2", "n/a"], Err("line 3")),
+        ("1", ["TRUE", "FALSE"], Err("line 2")),
+        ("1", ["\"1,234\"", "5"], Err("line 2: column \"v\" has \"1,234\", whose mark may")),
+        ("1", ["\"1,234.5\"", "1 000"], Ok("1234.5 1000")),
+        ("1", ["\"12\"", ""], Ok("12 null")),
+        ("1", ["12", "'a"], Ok(r#"12 "a""#)),
+        ("true", ["True", "false"], Ok("true false")),
+        ("true", ["1", "0"], Err("line 2")),
+        ("\"a\"", [".5", "true"], Ok(r#"".5" "true""#)),
+    ] {
+        let file = format!("id,v\n1,{}\n2,{}", cells[0], cells[1]);
+        let sample = [format!(r#"{{"id":0,"v":{stored}}}"#).into()];
+        match (read_with(file.as_bytes(), &CsvOptions::default(), &sample), expected) {
+            (Ok(rows), Ok(expected)) => assert_eq!(values(&rows), expected),
+            (Err(error), Err(expected)) => assert!(error.starts_with(expected), "{error}"),
+            (other, _) => panic!("{file}: {other:?}"),
+        }
+    }
+}
+
+#[test]
+fn a_declared_type_decides_in_every_format() {
+    let mut table = table();
+    table.types.insert("v".to_owned(), "text".to_owned());
+    let read = |file: &str, types| {
+        let options = CsvOptions { types, ..CsvOptions::default() };
+        read_known(file.as_bytes(), &options, &KnownFields::new(&table, &[]))
+            .map(|it| values(&it.0))
+    };
+    assert_eq!(read("id,V\n1,12\n2,", vec![]).unwrap(), r#""12" null"#);
+    for (file, types) in
+        [("id,v\n1,12", vec![("v".to_owned(), ColumnType::Number)]), (r#"{"id":1,"v":12}"#, vec![])]
+    {
+        assert!(read(file, types).unwrap_err().ends_with("the table declares the type text"));
+    }
+}
+
+#[test]
+fn quotes_mark_digits_as_text_unless_every_cell_has_them() {
+    let read = |file: &str| values(&read(file.replace('\'', "\"")).unwrap());
+    assert_eq!(read("'id','v'\n1,'12345'\n2,'2E3'"), r#""12345" "2E3""#);
+    assert_eq!(read("'id','v'\n'1','12345'\n'2','7'"), "12345 7");
+    assert_eq!(read("id,v\n1,'12345'\n2,7"), "12345 7");
+}
+
+#[test]
+fn only_the_guessed_types_are_printed() {
+    let notes = notes("id,a,b,c,d,e\n1,x,2,TRUE,[],", &[r#"{"id":0}"#.into()]);
+    assert!(notes.starts_with("guessed the types a=text, b=number, c=boolean, d=JSON;"), "{notes}");
+}
+
+#[test]
+fn a_doubtful_value_gets_a_warning_with_its_line() {
+    for file in [
+        "id,v\na,1\nb,2E3",
+        "id,v\na,1\nb,1.23457E+15",
+        "id;v\na;1\nb;1,23457E+15",
+        "id\tv\na\t1\nb\t12.500",
+        "id\tv\tw\na\t1\t2.5\nb\t12.500\t1",
+        "id,v,w\na,bolt,5\nb,\",6\nc,\",7\nd,nut,8",
+        "id,v\na,x\nID,V\nb,y",
+        "id,v,w\na,1,\"0,5\"\nb,12.500,1",
+        "id,v\na,1\nGrand Total,1",
+        "id,v\na,1\nSource: census,",
+        "{\"id\":\"a\"}\n\n{\"id\":\"b\",\"n\":\"1\"}",
+    ] {
+        let notes = notes(file, &[r#"{"id":"z","n":1}"#.into()]);
+        assert!(notes.contains("warning: line 3: "), "{file}: {notes}");
+    }
+}
+
+#[test]
+fn text_keys_survive_export_and_import() {
+    for keys in [["101", "102", "Lobby"], ["1", "2", "Total"], ["a", "b", "id"]] {
+        let rows = keys.map(|key| format!(r#"{{"id":"{key}","v":"v"}}"#));
+        assert_eq!(read(export(&rows)).unwrap(), rows.join("\n"));
+    }
+    let earlier_export = read("id,v\n101,1\n102,2\nLobby,3").unwrap();
+    assert!(earlier_export.starts_with(r#"{"id":"101""#), "{earlier_export}");
+}
+
+#[test]
+fn a_number_beyond_the_range_of_a_float_survives_export_and_import() {
+    assert_eq!(values(&read(export(&[r#"{"id":1,"v":1e400}"#.to_owned()])).unwrap()), "1e+400");
+}
+
+#[test]
 fn any_two_values_of_a_column_survive_export_and_import() {
-    let texts =
-        "|a|007|42|-1|true|TRUE|null|[1]|'|''|'a|'42|'=1|=1|+49| =1|\t| a |a\r\n\"b\"|1,5|a;b";
-    let others = ["null", "1.10", "-5", "false", r#"{"a":["b,\"c"]}"#].map(str::to_owned);
+    let texts = "|a|007|42|-1|true|TRUE|null|[1]|'|''|'a|'42|'=1|=1|+49| =1|\t| a |a\r\n\"b\"|1,5|a;b|.5|'.5";
+    let others = ["null", "1.10", "1e+400", "-5", "false", r#"{"a":["b,\"c"]}"#].map(str::to_owned);
     let values: Vec<_> = texts.split('|').map(json::string).chain(others).collect();
     let row = |id: usize, value_of: &dyn Fn(usize) -> usize| {
         let field = |at| format!(r#","={at}":{}"#, values[value_of(at)]);
@@ -187,7 +304,8 @@ fn a_code_that_looks_like_a_huge_exponent_stays_text() {
 #[test]
 fn the_export_of_an_empty_table_imports_as_no_rows() {
     let (table, notes, options) = (table(), &mut Vec::new(), CsvOptions::default());
+    let known = KnownFields::new(&table, &[]);
     let input = Input::new(input::spool(&b""[..]).unwrap(), None, notes).unwrap();
-    let source = Source::new(input, Some(Format::Jsonl), &options, &table, &[], notes).unwrap();
-    assert_eq!(source.check(&table, &|| (), notes), Ok(0));
+    let source = Source::new(input, Some(Format::Jsonl), &options, &known, notes).unwrap();
+    assert_eq!(source.check(&known, &|| (), notes), Ok(0));
 }

@@ -62,3 +62,24 @@ fn a_plain_scheduled_job_takes_one_small_record() {
     assert!(job.keys.is_none() && job.run.is_none() && job.links.is_none() && job.flow.is_none());
     assert!(size_of_val(job) <= 88);
 }
+
+#[test]
+fn a_request_that_is_repeated_after_a_restore_gets_its_first_reply() {
+    let (mut source, mut target) = (Driver::new(), Driver::new());
+    let request = |key: &str| Command::Enqueue { request: key.to_owned(), jobs: vec![mail()] };
+    // These old entries fill a page.
+    (0..600).for_each(|hash| source.engine.requests.insert(hash, vec![0; 1_000].into()));
+    let first = source.enqueued(request("a"));
+    let (mut commands, mut cursor) = (backup(&source.engine), Some(Query::REQUESTS));
+    while let Some(QueryResult::Backup { page, next }) =
+        cursor.map(|_| source.engine.backup(cursor))
+    {
+        commands.extend(Command::load_requests(&page));
+        cursor = next;
+    }
+    assert_eq!(commands.iter().filter(|it| it.since() == 3).count(), 2);
+    [commands.clone(), commands].concat().into_iter().for_each(|it| drop(target.ok(it)));
+    assert_eq!(target.engine.requests, source.engine.requests);
+    assert_eq!(target.enqueued(request("a")), first);
+    assert_ne!(target.enqueued(request("b")), first);
+}

@@ -72,7 +72,12 @@ pub(crate) async fn cron(
 ) -> CommandResult {
     let (name, action) = match command {
         CronCommand::Ls => {
-            let rows = |it: CronReport| it.cron.iter().map(cron_row).collect();
+            let rows = |it: CronReport| {
+                it.cron
+                    .iter()
+                    .map(|entry| cron_row(entry, it.duplicates.contains(&entry.name)))
+                    .collect()
+            };
             return list(client, api::ListCron::new(), &CRON, rows, output).await;
         }
         CronCommand::Run(entry) => (&entry.name, "run"),
@@ -189,12 +194,13 @@ fn kind_row(kind: &KindView) -> Row {
     ])
 }
 
-fn cron_row(entry: &CronView) -> Row {
+fn cron_row(entry: &CronView, is_duplicate: bool) -> Row {
+    let note = if is_duplicate { " (unique: the last tick was its duplicate)" } else { "" };
     row(vec![
         entry.name.clone(),
         entry.kind.clone(),
         entry.next_at.map_or_else(|| "paused".to_owned(), date_time),
-        cell(&json!(entry.last_job)),
+        cell(&json!(entry.last_job)) + note,
         cell(&json!(entry.missed)),
         if entry.zone.is_empty() { "UTC".to_owned() } else { entry.zone.clone() },
         format!("{} ({})", entry.description, entry.expression),

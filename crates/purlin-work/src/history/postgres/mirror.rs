@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::{PostgresRows, array, id_of, signed, write};
 use crate::{
     Work,
+    feed::page_after,
     history::{ALARM, unexpected},
     store::{
         StoreError,
@@ -100,25 +101,30 @@ impl Mirror<'_> {
             repair_from: row.try_get::<Option<i64>, _>(2)?.map(i64::cast_unsigned),
             repair_again: row.try_get(3)?,
         };
-        let store = self.work.store();
-        let events = Query::Events { after: Some(stored.event), limit: u32::MAX };
+        let (store, events) =
+            (self.work.store(), Query::Events { after: Some(stored.event), limit: u32::MAX });
         let QueryResult::Events(page) = store.query(&events).await? else {
             return Err(unexpected());
         };
         let (mut cursor, mut ids) = (stored, Vec::new());
         let is_repair_due = Instant::now() >= self.repair_at;
-        if page.gap || is_repair_due {
+        match page_after(stored.event, page) {
+            Ok(page) => {
+                cursor.event = page.through;
+                ids.extend(page.changes.iter().map(|(_, event)| event.id));
+            }
+            Err(gap) => {
+                cursor.event = gap.until.unwrap_or(0);
+                cursor.request_repair();
+            }
+        }
+        if is_repair_due {
             cursor.request_repair();
         }
-        if page.gap {
-            cursor.event = page.latest;
-        } else if let Some(last) = page.events.last() {
-            cursor.event = last.number;
-            ids.extend(page.events.iter().map(|event| event.id));
-        } else if cursor.repair_from.is_none() {
-            store.poll(&events, CHECK_INTERVAL).await?;
-            return Ok(Duration::ZERO);
+        if cursor == stored && cursor.repair_from.is_none() {
+            return store.poll(&events, CHECK_INTERVAL).await.map(|_| Duration::ZERO);
         }
+        let is_page_full = ids.len() >= PAGE_MAX;
         if let Some(from) = cursor.repair_from {
             let next = self.compare(from, &mut ids).await?;
             cursor.repair_from =
@@ -127,7 +133,7 @@ impl Mirror<'_> {
         if self.copy(ids, stored, cursor).await? && is_repair_due {
             self.repair_at = Instant::now() + REPAIR_INTERVAL;
         }
-        let is_behind = page.events.len() >= PAGE_MAX || cursor.repair_from.is_some();
+        let is_behind = is_page_full || cursor.repair_from.is_some();
         Ok(if is_behind { Duration::ZERO } else { WRITE_INTERVAL })
     }
 

@@ -39,6 +39,11 @@ pub(in crate::workflow) enum AttemptOutcome {
     /// The code cannot read its input or the workflow's arguments.
     Unfit(String),
     Snoozed(Duration),
+    /// The try has not reached its service. It does not count while the step is younger than `within`.
+    Unreachable {
+        error: String,
+        within: Duration,
+    },
     /// The try succeeded, but its result cannot be stored.
     Unstorable(String),
 }
@@ -167,6 +172,16 @@ impl Execution {
             AttemptOutcome::Done(result) => {
                 entry.input.take_if(|_| !self.is_encrypted);
                 entry.end(now, Ok(result));
+            }
+            AttemptOutcome::Unreachable { error, within } => {
+                let age = Duration::from_millis(now.saturating_sub(entry.started_at));
+                if age >= within {
+                    let failed =
+                        AttemptOutcome::Failed { error, is_unknown: false, retry_in: None };
+                    return self.end_attempt(now, index, attempt, failed, random);
+                }
+                (entry.tries, entry.error) = (entry.tries - 1, Some(error));
+                retry(entry, (age / 4).clamp(Duration::from_secs(1), Duration::from_secs(30)));
             }
             AttemptOutcome::Snoozed(delay) => {
                 entry.tries -= 1;

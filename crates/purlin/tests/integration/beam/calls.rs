@@ -151,9 +151,12 @@ async fn monitors_and_links_fire_in_both_directions() {
 
     let counter = export_counter(&node).await;
     node.beam().register_global("counter").await.unwrap();
-    a.check("Process.link(:global.whereis_name(:counter)); GenServer.call(counter, :get)", "0");
+    a.check(
+        "Process.link(pid = :global.whereis_name(:counter)); GenServer.call(counter, :get)",
+        "0",
+    );
     counter.address().local().unwrap().untyped().kill();
-    a.check("receive do {:EXIT, _, why} -> why end", ":killed");
+    a.check("receive do {:EXIT, ^pid, why} -> why end", ":killed");
 
     let echo = node.beam().process(&a.name, "Echo").unwrap();
     let linked = node

@@ -1,0 +1,162 @@
+//! Reads a cell for a backup. The copies of tenants are read at the cut, and the global keys and CRDTs after it.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use purlin_host::cut::{Cut, Source};
+use purlin_replica::replica::bridge;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    CRDTS, EXPORTS, GLOBAL, Part, Piece, part_of,
+    tenant::{Age, RESTORED},
+};
+use crate::{
+    CellError, Export, Store,
+    gateway::{GROUP, restores::KNOWN_WITHIN},
+    state::{
+        cell::Question,
+        copy::Progress,
+        directory::Closed,
+        keys::{Batch, Cursor, PAGE_BYTES, Read},
+    },
+    wire::{self, Inventory, Place, Request},
+};
+
+/// What remains to be exported.
+enum Step {
+    Piece(Piece),
+    Keys(Option<String>, Cursor),
+    Crdts,
+}
+
+/// The state of one export.
+pub(super) struct Exporter {
+    pub(super) federation: u64,
+    /// Each step with its part.
+    steps: VecDeque<(String, Step)>,
+}
+
+async fn ask<T: for<'a> minicbor::Decode<'a, ()>>(
+    cut: &Cut,
+    question: &Question,
+) -> Result<T, CellError> {
+    let store = cut.store(GROUP).map_err(CellError::Unavailable)?;
+    wire::decode(&store.query(wire::encode(question).into()).await.map_err(CellError::Unavailable)?)
+}
+
+/// Waits briefly for closed parts, because a cell opens them only just after its restore has ended.
+async fn inventory(part: &Part) -> Result<Inventory, CellError> {
+    let until = Instant::now() + 2 * KNOWN_WITHIN;
+    loop {
+        let inventory: Inventory = part.cells.request(Request::Inventory).await?;
+        if inventory.closed.as_ref().is_none_or(Vec::is_empty) || Instant::now() >= until {
+            return Ok(inventory);
+        }
+        sleep(KNOWN_WITHIN / 8).await;
+    }
+}
+
+impl Exporter {
+    pub(super) async fn begin(part: &Part, source: &Source) -> Result<Self, CellError> {
+        let Inventory { federation, exports, tenants, copies, closed } =
+            Box::pin(inventory(part)).await?;
+        let mut steps = VecDeque::new();
+        let declared = exports.into_iter().filter(|export| *export != Export::tenants());
+        steps.extend(declared.map(|it| (EXPORTS.to_owned(), Step::Piece(Piece::Export(it)))));
+        // They follow the exports, which decide what a restore into the same federation omits.
+        steps.push_back((CRDTS.to_owned(), Step::Crdts));
+        let homed = BTreeMap::from_iter(tenants);
+        let saved: Vec<(String, Option<Age>)> = match &source.cut {
+            Some(cut) if federation != 0 => {
+                let at_cut: Vec<(String, Progress)> = ask(cut, &Question::Copies).await?;
+                let age = |(tenant, it): (String, Progress)| {
+                    let is_home = homed.contains_key(&tenant);
+                    (tenant, Some(Age { epoch: it.epoch.0, head: it.head, is_home }))
+                };
+                at_cut.into_iter().map(age).collect()
+            }
+            _ => homed.keys().map(|tenant| (tenant.clone(), None)).collect(),
+        };
+        let mut others = BTreeMap::from_iter(copies.into_iter().flatten().chain(homed));
+        for (tenant, age) in saved {
+            let standbys = others.remove(&tenant).unwrap_or_default();
+            let first = Step::Piece(Piece::Tenant(tenant.clone(), standbys, Some(true), age));
+            let last = Step::Piece(Piece::Keys(Some(tenant.clone()), Vec::new(), None));
+            let keys = Step::Keys(Some(tenant.clone()), Cursor::default());
+            steps.extend([first, keys, last].map(|step| (part_of(&tenant), step)));
+        }
+        let global = (federation != 0).then_some(Step::Keys(None, Cursor::default()));
+        steps.extend(global.map(|step| (GLOBAL.to_owned(), step)));
+        steps.retain(|(name, _)| source.selection.has(name));
+        // A half-restored copy would count as newer than the complete one in the backup that it comes from.
+        for (closed, why) in closed.into_iter().flatten() {
+            let count = steps.len();
+            steps.retain(|(name, _)| *name != closed);
+            if steps.len() < count {
+                source.omit([closed], CellError::Unavailable(why))?;
+            }
+        }
+        Ok(Self { federation, steps })
+    }
+
+    pub(super) async fn next(
+        &mut self,
+        part: &Part,
+        source: &Source,
+    ) -> Result<Option<Piece>, CellError> {
+        while let Some((name, step)) = self.steps.pop_front() {
+            let read = match step {
+                Step::Piece(piece) => return Ok(Some(piece)),
+                Step::Keys(tenant, cursor) => read_keys(part, source, tenant, cursor).await,
+                Step::Crdts => read_crdts(part),
+            };
+            match read {
+                Ok(next) => {
+                    next.into_iter().rev().for_each(|it| self.steps.push_front((name.clone(), it)))
+                }
+                Err(error) => {
+                    self.steps.retain(|(other, _)| *other != name);
+                    source.omit([name], error)?;
+                }
+            }
+        }
+        Ok(None)
+    }
+}
+
+async fn read_keys(
+    part: &Part,
+    source: &Source,
+    tenant: Option<String>,
+    cursor: Cursor,
+) -> Result<Vec<Step>, CellError> {
+    let mut batch: Batch = match (&tenant, &source.cut) {
+        (Some(tenant), Some(cut)) => ask(cut, &Question::Changes(tenant.clone(), cursor)).await?,
+        _ => {
+            let place = tenant.clone().map_or(Place::AnyVoter, Place::Copy);
+            Store::new(&part.cells, place).read(Read::Changes(cursor)).await?
+        }
+    };
+    if tenant.is_none() && batch.history.is_some_and(|(federation, _)| federation == 0) {
+        return Err(CellError::unavailable(
+            "the global group has no majority, and the voter that replied has a new disk",
+        ));
+    } else if batch.after != cursor.position {
+        return Err(CellError::unavailable("too many keys were deleted during the backup"));
+    }
+    let is_of_restore = |key: &str| key.starts_with(RESTORED) || key.starts_with(Closed::PREFIX);
+    batch.records.retain(|it| tenant.is_some() || !is_of_restore(&it.key));
+    let rest = (!batch.is_last).then(|| Step::Keys(tenant.clone(), batch.next));
+    let is_last = tenant.is_none().then_some(batch.is_last);
+    // An empty last page only ends earlier ones.
+    let is_needed =
+        !batch.records.is_empty() || (is_last == Some(true) && cursor != Cursor::default());
+    let piece = is_needed.then_some(Step::Piece(Piece::Keys(tenant, batch.records, is_last)));
+    Ok(piece.into_iter().chain(rest).collect())
+}
+
+/// Those that are not exported take the same form, because other cells may have them from an earlier or later export.
+fn read_crdts(part: &Part) -> Result<Vec<Step>, CellError> {
+    let pages = bridge::save(part.cells.crdt()?, PAGE_BYTES).into_iter();
+    Ok(pages.map(|it| Step::Piece(Piece::Crdts(it.into()))).collect())
+}

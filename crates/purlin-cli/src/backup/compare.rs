@@ -1,0 +1,108 @@
+//! The end of a restore: reads the restored parts back, and compares their counts and digests with the backup's.
+
+use std::collections::BTreeMap;
+
+use purlin::host::{
+    contents::{Contents, Edit, Tally},
+    selection::Selection,
+};
+use purlin_command::{Client, Failure, Output, progress::progress_bar};
+use purlin_server::backup::{Backup, BackupReader, RestoreState};
+
+use super::{download, report::is_exact};
+
+/// The parts that differ from the backup, each with the difference.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Differences {
+    pub(super) failed: BTreeMap<String, String>,
+    /// The parts that may differ, because the cluster or its federation had data in them.
+    pub(super) merged: BTreeMap<String, String>,
+}
+
+pub(super) fn kind_of(part: &str) -> &str {
+    part.split('/').next().unwrap_or(part)
+}
+
+/// Whether a part can be read back as it was written. A group checks its own load, and a capability of the
+/// application defines its own pages.
+fn is_compared(part: &str) -> bool {
+    matches!(part, "keys" | "crdts" | "flags" | "jobs")
+        || matches!(kind_of(part), "events" | "tables" | "shards" | "cells")
+}
+
+/// Compares all parts other than those for which `has_failed` holds.
+pub(super) async fn compare(
+    node: &Client,
+    backup: &Backup,
+    state: &RestoreState,
+    has_failed: impl Fn(&str) -> bool,
+    output: &Output,
+) -> Result<Differences, Failure> {
+    let parts =
+        Vec::from_iter(backup.contents.0.keys().filter(|it| is_compared(it) && !has_failed(it)));
+    let mut selection = Selection { only: state.only.clone(), skip: state.skip.clone() };
+    if parts.is_empty() {
+        return Ok(Differences::default());
+    } else if selection.only.is_empty() {
+        selection.only = parts.iter().map(|it| kind_of(it).to_owned()).collect();
+        selection.only.dedup();
+    }
+    selection.skip.push("jobs/history".to_owned());
+    let progress = progress_bar("{spinner} comparing  {bytes}  {elapsed}", output);
+    let mut body = download(node, Some((&selection, Some(&state.id)))).await?;
+    let mut reader = BackupReader::without_records().with_edit(Edit::default());
+    while let Some(chunk) = body.chunk().await.map_err(|error| node.failure(error))? {
+        progress.inc(chunk.len() as u64);
+        reader.push(&chunk).map_err(Failure::not_done)?;
+    }
+    let mut restored = reader.finish().map_err(Failure::not_done)?;
+    let unread = |part: &str| {
+        let mut missing = restored.summary.missing.iter();
+        missing.find(|(pattern, _)| purlin::host::selection::matches(pattern, part)).map(|it| it.1)
+    };
+    if let Some((part, why)) = parts.iter().find_map(|part| Some((part, unread(part)?))) {
+        return Err(Failure::NotDone(format!("cannot read {part} back: {why}")));
+    }
+    Ok(differences(backup, &parts, &mut restored.contents, &state.merged))
+}
+
+fn differences(
+    backup: &Backup,
+    parts: &[&String],
+    restored: &mut Contents,
+    merged: &[String],
+) -> Differences {
+    let mut found = Differences::default();
+    for &part in parts {
+        let (saved, kind) = (&backup.contents.0[part], kind_of(part));
+        let is_merged = merged.iter().any(|it| it == kind);
+        if part.contains('/') && kind != "cells" && !is_exact(backup, part) {
+            continue;
+        }
+        let Some(own) = restored.0.get_mut(part) else {
+            if kind != "cells"
+                && (part.contains('/') || saved.missing_from(&mut Tally::default()) > 0)
+            {
+                found.failed.insert(part.clone(), "it does not exist".to_owned());
+            } else if saved.missing_from(&mut Tally::default()) > 0 {
+                found.merged.insert(part.clone(), "it is not restored in this cell".to_owned());
+            }
+            continue;
+        };
+        let ((expected, _), (count, _)) = (saved.digest, own.digest);
+        let (text, may_differ) = match saved.missing_from(own) {
+            0 if saved.digest == own.digest => continue,
+            0 if expected == count => {
+                (format!("its {count} items have another digest than the backup's"), is_merged)
+            }
+            0 => (format!("it has {count} items, and the backup has {expected}"), is_merged),
+            // The audit history of flags has a bound, which two histories together can exceed.
+            missing => (
+                format!("{missing} of the backup's items are missing or have another value"),
+                kind == "cells" || (is_merged && kind == "flags"),
+            ),
+        };
+        if may_differ { &mut found.merged } else { &mut found.failed }.insert(part.clone(), text);
+    }
+    found
+}

@@ -1,0 +1,255 @@
+//! The record of an unfinished restore, and the refusal of clients and background work that follows from it.
+//!
+//! The record cannot be in a Raft group, because a cluster may have none. Each node keeps it in a file, and
+//! `spread` sends it to the others.
+
+#[cfg(feature = "cluster")]
+mod spread;
+
+use std::{
+    collections::BTreeMap,
+    fmt::{Display, Write as _},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use purlin_core::watch;
+
+#[cfg(feature = "cluster")]
+pub(crate) use self::spread::METHOD;
+use crate::{Alarm, selection::Selection};
+
+const FORMAT: &str = "1";
+
+tokio::task_local! {
+    static EXEMPT: ();
+}
+
+/// Lets `work` use the stores that a restore has closed. Tasks that it spawns are not exempt.
+pub fn exempt<F: Future>(work: F) -> impl Future<Output = F::Output> {
+    EXEMPT.scope((), work)
+}
+
+/// As [`exempt`], for work that does not wait.
+pub fn exempt_now<T>(work: impl FnOnce() -> T) -> T {
+    EXEMPT.sync_scope((), work)
+}
+
+/// The latest restore. Format 1 has one field in each line, as its name, a space and its value.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Record {
+    /// Grows with each change. Nodes keep the record with the greatest.
+    pub version: u64,
+    /// Identifies the backup and the options of its restore. Empty once the restore has ended.
+    pub id: String,
+    /// Names the backup for an operator.
+    pub description: String,
+    /// The parts that are not complete. They are closed, except those that `skip` names too.
+    pub pending: Selection,
+    /// The parts that had data before the restore, and so cannot equal the backup.
+    pub merged: Vec<String>,
+    /// The number of pages of the file that need not be sent again.
+    pub pages_done: u64,
+    /// Whether the pending parts are complete and serve clients, and only their background work waits.
+    pub is_paused: bool,
+    /// The parts whose background work waits even when they are complete, if the restore has `--paused`.
+    pub held: Option<Selection>,
+    /// The node that may have restored counters which the other members lack. They would double if another
+    /// node restored them too.
+    pub importer: Option<String>,
+    /// When the restore began, as a Unix time in microseconds.
+    pub began_at: u64,
+    /// When each kind of part was last restored, as a Unix time in microseconds. It outlasts the restore, because
+    /// a store that the backup lacks must count from there.
+    pub restored_at: BTreeMap<String, u64>,
+}
+
+impl Record {
+    #[must_use]
+    pub fn encode(&self) -> String {
+        let mut text = format!("{FORMAT}\nversion {}\npages {}\n", self.version, self.pages_done);
+        writeln!(text, "began {}", self.began_at).expect("a string accepts any write");
+        text += if self.is_paused { "paused yes\n" } else { "" };
+        let single = [("id", &self.id), ("description", &self.description)];
+        text += if self.held.is_some() { "holds yes\n" } else { "" };
+        let held = self.held.clone().unwrap_or_default();
+        let lists = [
+            ("only", &self.pending.only),
+            ("skip", &self.pending.skip),
+            ("merged", &self.merged),
+            ("held", &held.only),
+            ("unheld", &held.skip),
+        ];
+        let listed = lists.into_iter().flat_map(|(name, all)| all.iter().map(move |it| (name, it)));
+        let importer = self.importer.iter().map(|it| ("importer", it));
+        for (name, value) in single.into_iter().chain(listed).chain(importer) {
+            let value = value.replace(char::is_control, " ");
+            writeln!(text, "{name} {value}").expect("a string accepts any write");
+        }
+        for (kind, at_us) in &self.restored_at {
+            writeln!(text, "restored {kind} {at_us}").expect("a string accepts any write");
+        }
+        text
+    }
+
+    /// Returns `None` for a damaged record, or one of a later format.
+    #[must_use]
+    pub fn decode(text: &str) -> Option<Self> {
+        let (mut lines, mut record) = (text.lines(), Self::default());
+        lines.next().filter(|format| *format == FORMAT)?;
+        for line in lines {
+            let (name, value) = line.split_once(' ')?;
+            match name {
+                "version" => record.version = value.parse().ok()?,
+                "pages" => record.pages_done = value.parse().ok()?,
+                "began" => record.began_at = value.parse().ok()?,
+                "paused" => record.is_paused = true,
+                "id" => value.clone_into(&mut record.id),
+                "description" => value.clone_into(&mut record.description),
+                "holds" => record.held = Some(Selection::default()),
+                "held" => record.held.as_mut()?.only.push(value.to_owned()),
+                "unheld" => record.held.as_mut()?.skip.push(value.to_owned()),
+                "only" => record.pending.only.push(value.to_owned()),
+                "skip" => record.pending.skip.push(value.to_owned()),
+                "merged" => record.merged.push(value.to_owned()),
+                "importer" => record.importer = Some(value.to_owned()),
+                "restored" => {
+                    let (kind, at_us) = value.split_once(' ')?;
+                    record.restored_at.insert(kind.to_owned(), at_us.parse().ok()?);
+                }
+                _ => {}
+            }
+        }
+        Some(record)
+    }
+
+    /// Whether the background work of `part` must wait.
+    fn holds(&self, part: &str) -> bool {
+        !self.id.is_empty() && self.held.as_ref().unwrap_or(&self.pending).has(part)
+    }
+
+    #[must_use]
+    pub fn explain(&self) -> String {
+        let advice = match self.is_paused {
+            true => {
+                "has paused jobs, subscriptions and pipelines: start them with `purlin restore --resume`"
+            }
+            false => {
+                "has not ended: wait for `purlin restore`, repeat it if it has stopped, or run `purlin restore --abandon`"
+            }
+        };
+        format!("the restore of {} {advice}", self.description)
+    }
+}
+
+/// One node's copy of the record. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub struct Restoring(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    is_unfinished: AtomicBool,
+    record: watch::Sender<Record>,
+    /// Held while the file is written.
+    #[cfg(feature = "cluster")]
+    saving: tokio::sync::Mutex<()>,
+}
+
+impl Default for Inner {
+    fn default() -> Self {
+        Self {
+            is_unfinished: AtomicBool::new(false),
+            record: watch::Sender::new(Record::default()),
+            #[cfg(feature = "cluster")]
+            saving: tokio::sync::Mutex::default(),
+        }
+    }
+}
+
+impl Restoring {
+    /// Returns the record, unless the restore has ended.
+    #[must_use]
+    pub fn unfinished(&self) -> Option<Record> {
+        Some(self.0.record.borrow().clone()).filter(|it| !it.id.is_empty())
+    }
+
+    /// Returns when all parts of `kind` were last restored, as a Unix time in microseconds.
+    #[must_use]
+    pub fn restored_at(&self, kind: &str) -> Option<u64> {
+        self.0.record.borrow().restored_at.get(kind).copied()
+    }
+
+    /// Explains why the caller must not use a store. `is_closed` gets the parts that are being restored.
+    #[inline]
+    pub fn refusal(&self, is_closed: impl FnOnce(&Selection) -> bool) -> Option<String> {
+        if !self.0.is_unfinished.load(Ordering::Acquire) || EXEMPT.try_with(|()| ()).is_ok() {
+            return None;
+        }
+        let record = self.0.record.borrow();
+        (!record.id.is_empty() && !record.is_paused && is_closed(&record.pending))
+            .then(|| record.explain())
+    }
+
+    /// Whether the background work of `part` must wait.
+    #[must_use]
+    pub fn holds(&self, part: impl Display) -> bool {
+        self.0.is_unfinished.load(Ordering::Acquire)
+            && self.0.record.borrow().holds(&part.to_string())
+    }
+
+    /// Waits until [`Restoring::holds`] returns `is_held` for `part`.
+    pub async fn wait_for(&self, part: &str, is_held: bool) {
+        let is_reached = |it: &Record| it.holds(part) == is_held;
+        // Cannot fail, because `self` owns the sender.
+        drop(self.0.record.subscribe().wait_for(is_reached).await);
+    }
+
+    pub(crate) fn alarm(&self) -> Option<Alarm> {
+        let mut record = self.unfinished()?;
+        record.pending.skip.retain(|it| !record.pending.only.contains(it));
+        let text = format!("{}; it affects {}", record.explain(), record.pending);
+        Some(Alarm::warning("restore_unfinished", text))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record() -> Record {
+        let pending = Selection::parse(Some("events,tables/a"), Some("events/b")).unwrap();
+        let (id, description) = ("7f".to_owned(), "the backup of a".to_owned());
+        Record {
+            version: 5,
+            id,
+            description,
+            pending,
+            merged: vec!["keys".to_owned()],
+            pages_done: 3,
+            is_paused: false,
+            held: Some(Selection::parse(Some("jobs"), None).unwrap()),
+            importer: Some("n2".to_owned()),
+            began_at: 4,
+            restored_at: [("jobs".to_owned(), 9)].into(),
+        }
+    }
+
+    #[test]
+    fn the_encoding_of_the_record_is_fixed() {
+        let text = "1\nversion 5\npages 3\nbegan 4\nholds yes\nid 7f\ndescription the backup of a\nonly events\n\
+                    only tables/a\nskip events/b\nmerged keys\nheld jobs\nimporter n2\nrestored jobs 9\n";
+        assert_eq!((record().encode().as_str(), Record::decode(text)), (text, Some(record())));
+    }
+
+    #[tokio::test]
+    async fn only_the_pending_parts_refuse_and_only_outside_the_restore() {
+        let restoring = Restoring::default();
+        restoring.0.record.send_replace(record());
+        restoring.0.is_unfinished.store(true, Ordering::Release);
+        let refuses = |part| restoring.refusal(|it| it.has(part)).is_some();
+        assert!(refuses("events/a") && !refuses("events/b") && !refuses("keys"));
+        assert!(!exempt(async { refuses("events/a") }).await);
+    }
+}

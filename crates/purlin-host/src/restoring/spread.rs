@@ -1,0 +1,145 @@
+//! Stores the record of a restore, and sends it to the other members. A cluster without a restore sends nothing.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use purlin_cluster::{MemberCallError, Selector};
+use purlin_core::{NodeId, watch};
+use purlin_net::rpc::{CallError, Method, Rejection};
+use tokio::time::timeout;
+
+use super::Record;
+use crate::{BoxError, Host, WeakHost};
+
+pub(crate) const METHOD: &str = "purlin.restore";
+/// Sends a record, and returns the receiver's, which is at least as new.
+const EXCHANGE: Method<String, String> = Method::new(METHOD);
+const FILE: &str = "restore";
+const CALL_WITHIN: Duration = Duration::from_secs(3);
+/// How soon a neighbour that has started gets the record of an unfinished restore, and of an ended one.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+
+#[doc(hidden)]
+impl Host {
+    /// Reads the record before any service starts.
+    pub(crate) fn follow_restores(&self) -> Result<(), BoxError> {
+        let Ok(rpc) = self.rpc() else { return Ok(()) };
+        if let Ok(data) = self.data_dir()
+            && let Some(text) = data.read(FILE)?
+        {
+            match Record::decode(&text) {
+                Some(record) => self.set_record(record),
+                None => tracing::warn!("ignoring the unreadable file `{FILE}` in the data dir"),
+            }
+        }
+        let weak = self.downgrade();
+        rpc.serve(EXCHANGE, move |_, text: String| {
+            let host = weak.upgrade();
+            async move {
+                let host = host.ok_or_else(|| Rejection::new("the node stopped"))?;
+                host.accept(&text).await.map_err(Rejection::new)?;
+                Ok(host.restoring().0.record.borrow().encode())
+            }
+        })?;
+        let changed = self.restoring().0.record.subscribe();
+        let (weak, stopped) = (self.downgrade(), self.reached(crate::node::Stage::Stopping));
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = stopped => {}
+                () = tell_neighbours(weak, changed) => {}
+            }
+        });
+        Ok(())
+    }
+
+    /// Replaces the record on this node and on all members that answer. Returns those that cannot follow it.
+    #[purlin_macros::compiled_once]
+    pub async fn record_restore(&self, mut record: Record) -> Result<Vec<String>, String> {
+        let rpc = self.rpc().map_err(|error| error.to_string())?;
+        loop {
+            let Record { version: last, restored_at, .. } =
+                self.restoring().0.record.borrow().clone();
+            for (kind, earlier) in restored_at {
+                let at_us = record.restored_at.entry(kind).or_default();
+                *at_us = earlier.max(*at_us);
+            }
+            record.version = (self.clock().wall().as_millis() * 1_000).max(last + 1);
+            let (text, mut failures) = (record.encode(), Vec::new());
+            self.accept(&text).await?;
+            for (member, reply) in
+                rpc.multi_call(&Selector::all(), EXCHANGE, &text, CALL_WITHIN).await
+            {
+                match reply {
+                    Ok(theirs) => self.accept(&theirs).await?,
+                    Err(MemberCallError::Myself(_)) => {}
+                    Err(error) => failures.push(format!("{}: {error}", member.name)),
+                }
+            }
+            // Otherwise a member had a record from a clock that is ahead.
+            if self.restoring().0.record.borrow().version == record.version {
+                return Ok(failures);
+            }
+        }
+    }
+
+    /// Keeps the encoded record `text` if it is newer than this node's.
+    async fn accept(&self, text: &str) -> Result<(), String> {
+        let record = Record::decode(text).ok_or("the record of the restore has a later format")?;
+        let _saving = self.restoring().0.saving.lock().await;
+        if record.version <= self.restoring().0.record.borrow().version {
+            return Ok(());
+        }
+        // The stores must also open if the disk is full.
+        self.set_record(record);
+        let (Ok(data), text) = (self.data_dir(), text.to_owned()) else { return Ok(()) };
+        let saved = Arc::clone(data)
+            .without_blocking(move |data| data.replace(&data.path().join(FILE), &text));
+        if let Some(Err(error)) = saved.await {
+            tracing::warn!(%error, "cannot store the record of a restore");
+        }
+        Ok(())
+    }
+
+    fn set_record(&self, record: Record) {
+        let inner = &self.restoring().0;
+        inner.is_unfinished.store(!record.id.is_empty(), Ordering::Release);
+        inner.record.send_replace(record);
+    }
+}
+
+/// Reaches the members that were down or cut off at a change of the record.
+async fn tell_neighbours(weak: WeakHost, mut changed: watch::Receiver<Record>) {
+    drop(changed.wait_for(|it| it.version > 0).await);
+    let (mut told, mut version) = (BTreeSet::<NodeId>::new(), 0);
+    while let Some(host) = weak.upgrade() {
+        let (Ok(rpc), record) = (host.rpc().cloned(), changed.borrow_and_update().clone()) else {
+            return;
+        };
+        drop(host);
+        let overlay = rpc.cluster().overlay();
+        let is_current = std::mem::replace(&mut version, record.version) == record.version;
+        told.retain(|id| is_current && overlay.neighbours.contains(id));
+        for id in
+            Vec::from_iter(overlay.neighbours.iter().filter(|id| !told.contains(*id)).cloned())
+        {
+            match (
+                rpc.call(&id.name, EXCHANGE, &record.encode(), CALL_WITHIN).await,
+                weak.upgrade(),
+            ) {
+                (Ok(theirs), Some(host)) => _ = host.accept(&theirs).await,
+                // A member that starts lacks the method for a moment, and an earlier release for good.
+                (Err(MemberCallError::Call(CallError::NoMethod(_))), _) if record.id.is_empty() => {
+                }
+                (Err(MemberCallError::Call(CallError::Rejected { .. })), _) => {}
+                _ => continue,
+            }
+            told.insert(id);
+        }
+        let pause = if record.id.is_empty() { PAUSES.1 } else { PAUSES.0 };
+        timeout(pause, changed.changed()).await.ok();
+    }
+}

@@ -1,0 +1,66 @@
+//! Values that carry their own description, because no connection leads from their writer to their reader.
+//!
+//! Each begins with the postcard that an earlier release would have written. That release ignores the rest.
+
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::shape::{
+    Error, Signature, Trailer, named,
+    positional::{Append, add_names, write_postcard},
+    trailer::{HAS_POSTCARD, HAS_SIGNATURE, HAS_TOKENS},
+};
+
+/// Returns the postcard of `value`, if a reader can understand it with the signature `own` alone.
+#[inline]
+pub fn plain<T: Serialize>(value: &T, own: &Signature) -> Option<Vec<u8>> {
+    let mut out = Vec::new();
+    (!own.needs_names && write_postcard(value, &mut out).is_ok()).then_some(out)
+}
+
+/// Appends the result of [`Signature::encoded`] to that of [`plain`].
+#[must_use]
+pub fn with_signature(mut bytes: Vec<u8>, signature: &[u8]) -> Vec<u8> {
+    let postcard_bytes = bytes.len();
+    bytes.extend_from_slice(signature);
+    Trailer { fingerprint: 0, postcard_bytes, form: HAS_POSTCARD | HAS_SIGNATURE }
+        .write(&mut bytes, 0);
+    bytes
+}
+
+/// Whether `bytes` are the result of [`with_signature`] for `own`.
+#[must_use]
+pub fn is_plain(bytes: &[u8], own: &Signature) -> bool {
+    Trailer::of(bytes).and_then(|it| it.part(HAS_SIGNATURE, bytes)) == Some(own.encoded())
+}
+
+/// Returns the postcard of `value`, followed by the value with its names.
+///
+/// # Errors
+/// Postcard cannot encode the value.
+pub fn with_names<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, Error> {
+    let mut bytes = Vec::new();
+    postcard::serialize_with_flavor(value, Append(&mut bytes))?;
+    let postcard_bytes = bytes.len();
+    named::write(value, &mut bytes)?;
+    Trailer { fingerprint: 0, postcard_bytes, form: HAS_TOKENS }.write(&mut bytes, 0);
+    Ok(bytes)
+}
+
+/// Reads the result of [`with_signature`] or [`with_names`]. Other bytes are the postcard of a type with the encoded
+/// signature `beside`, or else unchecked.
+///
+/// # Errors
+/// The value would lose or change a part.
+pub fn read<T: DeserializeOwned>(bytes: &[u8], beside: Option<&[u8]>) -> Result<T, Error> {
+    let (postcard, signature) = match Trailer::of(bytes) {
+        None => (bytes, beside),
+        Some(trailer) => match trailer.part(HAS_TOKENS, bytes) {
+            Some(tokens) => return named::read(tokens),
+            None => (&bytes[..trailer.postcard_bytes], trailer.part(HAS_SIGNATURE, bytes)),
+        },
+    };
+    match signature.filter(|it| *it != Signature::of::<T, ()>().encoded()) {
+        None => Ok(postcard::from_bytes(postcard)?),
+        Some(other) => named::read(&add_names(&postcard::from_bytes(other)?, postcard)?),
+    }
+}

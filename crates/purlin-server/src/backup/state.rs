@@ -1,0 +1,153 @@
+//! The recorded state of a restore, and the requests that it refuses.
+
+use axum::http::{StatusCode, Uri};
+use purlin::{
+    Node,
+    host::{restoring::Record, selection::Selection},
+};
+use purlin_access::Service;
+use purlin_core::{Advice, Outcome};
+use purlin_endpoint::{Declaration, GrantRule};
+use purlin_route::{Params, Problem, input::path_argument};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::contents::{CRDTS, FLAGS, JOBS, KEYS, PARTS};
+use crate::access::query_pairs;
+
+/// An unfinished restore. Until it ends, its parts refuse clients and their background work waits.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct RestoreState {
+    /// The `id` with which the restore began.
+    pub id: String,
+    /// The parts that are not complete. Empty for all.
+    pub only: Vec<String>,
+    /// The parts that are not restored.
+    pub skip: Vec<String>,
+    /// The kinds of parts that had data before. They keep what the backup lacks.
+    pub merged: Vec<String>,
+    /// The number of pages that a repeated restore need not send.
+    pub pages_done: u64,
+    /// Whether the parts are complete and serve clients, and only their background work waits.
+    pub is_paused: bool,
+    /// Whether the background work of all restored parts waits, even of the complete ones.
+    pub holds_work: bool,
+}
+
+impl RestoreState {
+    pub(super) fn of(record: Record) -> Self {
+        let holds_work = record.held.is_some();
+        let Record { id, pending: Selection { only, skip }, merged, pages_done, is_paused, .. } =
+            record;
+        Self { id, only, skip, merged, pages_done, is_paused, holds_work }
+    }
+}
+
+/// Reads the parameters `only` and `skip`.
+pub(crate) fn selection(node: &Node, params: &Params) -> Result<Selection, Problem> {
+    let invalid = |detail| Problem::bad_input("only", "", "names of parts", detail);
+    let selection = Selection::parse(params.get("only"), params.get("skip")).map_err(invalid)?;
+    let parts = node.host().backup_parts().into_iter().map(|(name, _)| name);
+    let others = parts.filter(|it| super::contents::part_of(it) == *it && !PARTS.contains(it));
+    let known = Vec::from_iter(PARTS.into_iter().chain(others));
+    let is_known = |it: &&String| known.contains(&it.split('/').next().unwrap_or_default());
+    match selection.only.iter().chain(&selection.skip).find(|it| !is_known(it)) {
+        Some(name) if params.get("id").or_else(|| params.get("restore")).is_none() => {
+            Err(invalid(format!("there is no part {name:.80?}: use {}", known.join(", "))))
+        }
+        _ => Ok(selection),
+    }
+}
+
+/// Stores `record` on all members. Returns those that cannot follow it.
+pub(super) async fn record(node: &Node, record: Record) -> Result<Vec<String>, Problem> {
+    node.host().record_restore(record).await.map_err(|why| {
+        Problem::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "not_recorded",
+            "The restore is not recorded",
+            why,
+        )
+    })
+}
+
+/// Records the progress of the unfinished restore.
+pub(crate) async fn update(node: &Node, state: RestoreState) -> Result<(), Problem> {
+    let RestoreState { id, only, skip, pages_done, is_paused, holds_work, .. } = state;
+    let (before, pending) = (current(node, Some(&id))?, Selection { only, skip });
+    // The first update has all selected parts.
+    let held = holds_work.then(|| before.held.clone().unwrap_or_else(|| pending.clone()));
+    record(node, Record { pending, pages_done, is_paused, held, ..before }).await.map(drop)
+}
+
+/// Ends the unfinished restore, and returns its last state.
+pub(crate) async fn end(
+    node: &Node,
+    id: Option<&str>,
+    if_paused: bool,
+) -> Result<RestoreState, Problem> {
+    let before = current(node, id)?;
+    if if_paused && !before.is_paused {
+        return Err(unfinished(StatusCode::CONFLICT, before.explain()));
+    }
+    // The original cluster may still run the jobs, so an abandoned restore stays paused.
+    let next = match before.held.clone().filter(|_| id.is_none() && !before.is_paused) {
+        Some(pending) => Record { pending, is_paused: true, ..before.clone() },
+        None => Record::default(),
+    };
+    record(node, next).await.map(|_| RestoreState::of(before))
+}
+
+fn current(node: &Node, id: Option<&str>) -> Result<Record, Problem> {
+    let record = node.host().restoring().unfinished().filter(|it| id.is_none_or(|id| it.id == id));
+    let detail = match id {
+        Some(_) => "this restore was abandoned, or another has replaced it",
+        None => "no restore is unfinished or paused",
+    };
+    record.ok_or_else(|| {
+        Problem::new(StatusCode::CONFLICT, "no_restore", "There is no such restore", detail)
+    })
+}
+
+pub(super) fn unfinished(status: StatusCode, detail: String) -> Problem {
+    let advice = if status == StatusCode::CONFLICT { Advice::GiveUp } else { Advice::Retry };
+    Problem::new(status, "restore_unfinished", "A restore has not ended", detail)
+        .with_outcome(Outcome::NotDone, &advice)
+}
+
+/// Refuses a request for a part that is being restored. The handles refuse too, but a read of a CRDT or a flag
+/// cannot fail, a watch or a request for jobs would wait, and an append would first create its scope.
+pub(crate) fn admit(node: &Node, endpoint: &Declaration, uri: &Uri) -> Result<(), Problem> {
+    let is_closed = |pending: &Selection| {
+        let name = |name| {
+            let in_query = || query_pairs(uri).find(|it| it.0 == name).map(|it| it.1);
+            path_argument(endpoint, uri, name).ok().or_else(in_query)
+        };
+        let part = match service_of(endpoint.grant, &|it| name(it).unwrap_or_default()) {
+            Some(Service::Kv) => {
+                name("store").map_or_else(|| KEYS.to_owned(), |it| format!("shards/{it}"))
+            }
+            Some(Service::State) => CRDTS.to_owned(),
+            Some(Service::Flags) => FLAGS.to_owned(),
+            Some(Service::Tenants) => "cells".to_owned(),
+            Some(Service::Events) => format!("events/{}", name("scope").unwrap_or_default()),
+            Some(Service::Jobs) => JOBS.to_owned(),
+            _ => return false,
+        };
+        pending.has(&part)
+    };
+    let refusal = node.host().restoring().refusal(is_closed);
+    refusal.map_or(Ok(()), |why| Err(unfinished(StatusCode::SERVICE_UNAVAILABLE, why)))
+}
+
+fn service_of(rule: GrantRule, argument: &dyn Fn(&'static str) -> String) -> Option<Service> {
+    match rule {
+        GrantRule::Whole(it)
+        | GrantRule::Body(it)
+        | GrantRule::Path(it, _)
+        | GrantRule::Query(it, _) => Some(it),
+        GrantRule::By(name, rule) => service_of(rule(&argument(name)), argument),
+        _ => None,
+    }
+}

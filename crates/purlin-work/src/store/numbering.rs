@@ -1,0 +1,29 @@
+//! Keeps the numbers of events from repeating in a new history of the store.
+//!
+//! The engine numbers its events without holes. After a restore or a failover, each node adds the same offset to
+//! them. A lower cursor is from an earlier history.
+
+use std::time::Duration;
+
+use purlin_work_engine::{Query, QueryResult};
+
+/// Returns the query for the engine and how long it may wait, if `query` reads events and there is an `offset`.
+pub(crate) fn ask(query: &Query, offset: u64, within: Duration) -> Option<(Query, Duration)> {
+    let (&Query::Events { after, limit }, 1..) = (query, offset) else { return None };
+    let within = if is_earlier(query, offset) { Duration::ZERO } else { within };
+    Some((Query::Events { after: after.map(|it| it.saturating_sub(offset)), limit }, within))
+}
+
+/// Converts the engine's answer to the answer to `query`.
+pub(crate) fn answer(query: &Query, offset: u64, mut answer: QueryResult) -> QueryResult {
+    if let QueryResult::Events(page) = &mut answer {
+        (page.latest, page.offset) = (page.latest + offset, page.offset + offset);
+        page.gap |= is_earlier(query, offset);
+        page.events.iter_mut().for_each(|event| event.number += offset);
+    }
+    answer
+}
+
+fn is_earlier(query: &Query, offset: u64) -> bool {
+    matches!(query, Query::Events { after: Some(after), .. } if *after < offset)
+}
