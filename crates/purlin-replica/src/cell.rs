@@ -139,8 +139,8 @@ macro_rules! parts {
                 Self { $($part: self.$part.renumbered(new),)* }
             }
 
-            pub(crate) fn leaves(&self, visit: &mut Visit<'_>) {
-                $(self.$part.leaves(visit);)*
+            pub(crate) fn visit_values(&self, visit: &mut Visit<'_>) {
+                $(self.$part.visit_values(visit);)*
             }
         }
 

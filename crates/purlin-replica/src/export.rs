@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     cell::{Cell, Kind, Path, StampedValue, Wins},
     kinds::check_path,
+    renumber::add_share,
     replica::{ReplicaSet, StateError},
     slot::Slot,
     store::{Store, Update, VALUE_BYTES_MAX, WriteError},
@@ -57,10 +58,7 @@ impl ReplicaSet {
     #[must_use]
     pub fn export(&self) -> Vec<ExportedEntry> {
         let now = self.clock().wall();
-        let entries = self.snapshot().into_iter().map(|(slot, cell)| ExportedEntry {
-            key: Bytes::copy_from_slice(slot.key()),
-            items: items_of(&cell),
-        });
+        let entries = self.snapshot().into_iter().map(ExportedEntry::of);
         let mut entries: Vec<_> = entries.filter(|entry| !entry.is_expired(now)).collect();
         entries.sort_unstable_by(|a, b| a.key.cmp(&b.key));
         entries
@@ -70,9 +68,9 @@ impl ReplicaSet {
     /// expired. Values get new versions and keep their expiry times.
     ///
     /// # Errors
-    /// [`StateError`]. A value that one node could not have written, such as a counter beyond 64
-    /// bits, is refused without a change. After other errors the key may be
-    /// partly imported. Repeating the import on the same node is safe.
+    /// [`StateError`]. A value that no cluster could have written is refused without a change.
+    /// After other errors the key may be partly imported.
+    /// Repeating the import on the same node is safe.
     pub fn import(&self, entry: &ExportedEntry) -> Result<bool, StateError> {
         if entry.is_expired(self.clock().wall()) {
             return Ok(false);
@@ -85,14 +83,20 @@ impl ReplicaSet {
         {
             self.remove(entry.key.clone())?;
         }
-        for item in entry.items.iter().flat_map(Item::pieces) {
-            self.write(entry.key.clone(), |store, slot| item.clone().write(store, slot, at))?;
+        for (number, item) in entry.items.iter().flat_map(|it| (0..).zip(it.pieces())) {
+            self.write(entry.key.clone(), |store, slot| {
+                item.clone().write(store, slot, (at, number))
+            })?;
         }
         Ok(true)
     }
 }
 
 impl ExportedEntry {
+    pub(crate) fn of((slot, cell): (Slot, Cell)) -> Self {
+        Self { key: Bytes::copy_from_slice(slot.key()), items: items_of(&cell) }
+    }
+
     /// Whether an import certainly leaves an equal entry: its value neither expires nor is empty.
     #[doc(hidden)]
     #[must_use]
@@ -150,8 +154,22 @@ fn items_of(cell: &Cell) -> Vec<Item> {
     items
 }
 
-/// The error for a total that exceeds one node's share of a counter.
+/// The largest count of one writer, and the most writers that an imported total can stand for.
+const SHARE_MAX: i128 = i64::MAX as i128;
+const SHARES_MAX: u128 = 4_096;
+/// The error for a total beyond these limits.
 const OVERFLOW: WriteError = WriteError::Overflow { count: i64::MAX, by: 1 };
+
+fn check_total(total: u128) -> Result<(), WriteError> {
+    if total / SHARE_MAX.unsigned_abs() < SHARES_MAX { Ok(()) } else { Err(OVERFLOW) }
+}
+
+/// Divides a total into counts that one writer can have. The first is the smallest, because this node continues it.
+fn shares(total: i128) -> impl Iterator<Item = i128> {
+    let further = (total.abs() - 1).max(0) / SHARE_MAX;
+    let full = SHARE_MAX * total.signum();
+    std::iter::once(total - further * full).chain((0..further).map(move |_| full))
+}
 
 fn own_share(total: impl TryInto<i64>) -> Result<i64, WriteError> {
     total.try_into().or(Err(OVERFLOW))
@@ -162,9 +180,20 @@ fn first_addition(total: i128) -> Result<Addition, WriteError> {
 }
 
 impl Item {
-    /// Divides a text, so that each write has a size that one edit can have.
+    /// Divides a checked text or total, so that each write has a size that one edit can have.
     fn pieces(&self) -> Vec<Self> {
-        let Self::Text(text) = self else { return vec![self.clone()] };
+        let text = match self {
+            Self::Text(text) => text,
+            Self::Counter(total) => return shares(*total).map(Self::Counter).collect(),
+            Self::ResettableCounter(total) => {
+                return shares(*total).map(Self::ResettableCounter).collect();
+            }
+            Self::GrowCounter(total) => {
+                let shares = shares(total.cast_signed());
+                return shares.map(|it| Self::GrowCounter(it.unsigned_abs())).collect();
+            }
+            _ => return vec![self.clone()],
+        };
         let (mut rest, mut pieces) = (text.as_str(), Vec::new());
         while !rest.is_empty() {
             let (piece, later) = rest.split_at(rest.floor_char_boundary(TEXT_BYTES_MAX));
@@ -185,19 +214,20 @@ impl Item {
             }
             Self::Field(field, value) => fits(field).and_then(|()| fits(value)),
             Self::Nested(path, value) => check_path(path).and_then(|()| fits(value)),
-            Self::Counter(total) => own_share(*total).map(drop),
-            Self::GrowCounter(total) => own_share(*total).map(drop),
-            Self::ResettableCounter(total) => first_addition(*total).map(drop),
+            Self::Counter(total) | Self::ResettableCounter(total) => {
+                check_total(total.unsigned_abs())
+            }
+            Self::GrowCounter(total) => check_total(*total),
             Self::Text(_) | Self::EnableWins | Self::DisableWins(_) => Ok(()),
         }
     }
 
-    /// Adds the item beside the entry's other items, which may stem from concurrent writes.
+    /// Adds the item beside the entry's other items, which may stem from concurrent writes. It is piece `number` of its item.
     fn write(
         self,
         store: &mut Store,
         slot: Slot,
-        at: HlcTimestamp,
+        (at, number): (HlcTimestamp, u64),
     ) -> Result<Option<Update>, WriteError> {
         let stamped = |value| StampedValue { at, expires: None, value };
         macro_rules! mutate {
@@ -219,6 +249,14 @@ impl Item {
                 values.join(&none, &written, &none, Scope::Named);
                 (written, none)
             }),
+            Self::Counter(total) if number > 0 => {
+                let count = own_share(total)?;
+                mutate!(restored_counter, |shares, dot| add_share(shares, dot, number, count))
+            }
+            Self::GrowCounter(total) if number > 0 => {
+                let count = own_share(total)?.unsigned_abs();
+                mutate!(restored_grow_counter, |shares, dot| add_share(shares, dot, number, count))
+            }
             Self::Counter(total) => {
                 let count = own_share(total)?;
                 mutate!(counter, |counts, dot| set_count(counts, dot, count))

@@ -23,7 +23,9 @@ use std::{
 use bytes::Bytes;
 use purlin_core::{Dot, hlc::NodeTag};
 use purlin_crdt::{
-    DotFun, DotLookup, DotMap, DotSet, DotStore, Dots, TextStore, mutator::counter, store::Scope,
+    DotFun, DotLookup, DotMap, DotSet, DotStore, Dots, TextStore,
+    mutator::{Effect, counter},
+    store::Scope,
 };
 
 use crate::cell::Cell;
@@ -66,6 +68,19 @@ impl Writer {
 fn shares<V: Copy>(counter: &mut DotFun<NodeTag, V>, restored: &Shares<V>) -> Shares<V> {
     let counter = std::mem::take(counter);
     union(latest(&counter, restored).map(|share| DotFun::one(share.0, share)))
+}
+
+/// Stores `count` as that of a writer that exists only in this counter. Each `number` is another writer.
+pub(crate) fn add_share<V: Copy>(
+    shares: &mut Shares<V>,
+    dot: Dot<NodeTag>,
+    number: u64,
+    count: V,
+) -> Effect<NodeTag, Shares<V>> {
+    let original = Dot { node: NodeTag(BACKUP | number), counter: 1 };
+    let (written, none) = (DotFun::one(dot, (original, count)), Dots::default());
+    shares.join(&none, &written, &none, Scope::Named);
+    (written, none)
 }
 
 /// Sums each writer's latest count. A federation that has outlived a restore has some of them under their original dots.
@@ -120,17 +135,17 @@ pub(crate) fn superseded(
         theirs
             .parts()
             .into_iter()
-            .for_each(|parts| parts.leaves(&mut |leaf| dots.extend(leaf.iter().copied())));
+            .for_each(|parts| parts.visit_values(&mut |value| dots.extend(value.iter().copied())));
         dots
     });
     let mut removed = Vec::new();
-    let mut check = |leaf: &[Dot<NodeTag>]| {
+    let mut check = |value: &[Dot<NodeTag>]| {
         let is_removed = |dot| seen.contains(dot) && !kept.contains(dot);
-        if leaf.len() > 1 && leaf.iter().any(is_restored) && leaf.iter().any(is_removed) {
-            removed.extend(leaf.iter().copied().filter(is_restored));
+        if value.len() > 1 && value.iter().any(is_restored) && value.iter().any(is_removed) {
+            removed.extend(value.iter().copied().filter(is_restored));
         }
     };
-    ours.parts().into_iter().for_each(|parts| parts.leaves(&mut check));
+    ours.parts().into_iter().for_each(|parts| parts.visit_values(&mut check));
     removed
 }
 
@@ -144,7 +159,7 @@ fn union<S: DotStore<NodeTag>>(stores: impl Iterator<Item = S>) -> S {
 pub(crate) trait Renumber {
     fn renumbered(&self, new: &mut NewDot<'_>) -> Self;
 
-    fn leaves(&self, visit: &mut Visit<'_>);
+    fn visit_values(&self, visit: &mut Visit<'_>);
 }
 
 impl<V: Clone> Renumber for DotFun<NodeTag, V> {
@@ -152,7 +167,7 @@ impl<V: Clone> Renumber for DotFun<NodeTag, V> {
         union(self.iter().map(|(_, value)| Self::one(new(), value.clone())))
     }
 
-    fn leaves(&self, visit: &mut Visit<'_>) {
+    fn visit_values(&self, visit: &mut Visit<'_>) {
         visit(&Vec::from_iter(self.iter().map(|(dot, _)| *dot)));
     }
 }
@@ -162,7 +177,7 @@ impl Renumber for DotSet<NodeTag> {
         union(self.iter().map(|_| Self::one(new())))
     }
 
-    fn leaves(&self, visit: &mut Visit<'_>) {
+    fn visit_values(&self, visit: &mut Visit<'_>) {
         visit(&Vec::from_iter(self.iter().copied()));
     }
 }
@@ -172,8 +187,8 @@ impl<K: Ord + Clone, S: Renumber> Renumber for DotMap<K, S> {
         self.iter().map(|(key, store)| (key.clone(), store.renumbered(new))).collect()
     }
 
-    fn leaves(&self, visit: &mut Visit<'_>) {
-        self.iter().for_each(|(_, store)| store.leaves(visit));
+    fn visit_values(&self, visit: &mut Visit<'_>) {
+        self.iter().for_each(|(_, store)| store.visit_values(visit));
     }
 }
 
@@ -182,9 +197,9 @@ impl<A: Renumber, B: Renumber> Renumber for (A, B) {
         (self.0.renumbered(new), self.1.renumbered(new))
     }
 
-    fn leaves(&self, visit: &mut Visit<'_>) {
-        self.0.leaves(visit);
-        self.1.leaves(visit);
+    fn visit_values(&self, visit: &mut Visit<'_>) {
+        self.0.visit_values(visit);
+        self.1.visit_values(visit);
     }
 }
 
@@ -193,5 +208,5 @@ impl Renumber for TextStore<NodeTag> {
         self.clone()
     }
 
-    fn leaves(&self, _: &mut Visit<'_>) {}
+    fn visit_values(&self, _: &mut Visit<'_>) {}
 }

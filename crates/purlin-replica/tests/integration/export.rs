@@ -62,6 +62,30 @@ async fn an_expired_entry_is_not_imported() {
 }
 
 #[tokio::test]
+async fn totals_beyond_64_bits_are_imported_and_keep_counting() {
+    let (a, b, full) = (node("a", 1).await, node("b", 1).await, i128::from(i64::MAX));
+    connect_all(&[&a, &b]);
+    let total = 3 * full + 5;
+    let entries = [
+        postcard::to_stdvec(&("counter", vec![(3_u8, -total)])),
+        postcard::to_stdvec(&("grow", vec![(6_u8, total.unsigned_abs())])),
+        postcard::to_stdvec(&("resettable", vec![(7_u8, total)])),
+    ]
+    .map(|it| postcard::from_bytes::<ExportedEntry>(&it.unwrap()).unwrap());
+    for entry in entries.iter().chain(&entries) {
+        a.set.import(entry).unwrap();
+    }
+    until("the import is replicated", || b.set.export() == entries).await;
+    a.set.add("counter", -1).unwrap();
+    a.set.grow("grow", 1).unwrap();
+    a.set.add_resettable("resettable", 1).unwrap();
+    let read = |key| a.set.read(key).unwrap();
+    assert_eq!(read("counter").count(), -total - 1);
+    assert_eq!(read("grow").grow_count(), total.unsigned_abs() + 1);
+    assert_eq!(read("resettable").since_reset(), total + 1);
+}
+
+#[tokio::test]
 async fn an_oversized_counter_leaves_the_key_unchanged() {
     let a = node("a", 1).await;
     a.set.add("k", 1).unwrap();
