@@ -15,11 +15,11 @@ use minicbor::{Decode, Encode, bytes::ByteVec};
 use parking_lot::Mutex;
 use purlin_host::{
     BackupError, BackupPart, BoxFuture, Host, Page, Pages,
-    contents::{Contents, Edit},
+    contents::{Contents, Edit, Tally},
     cut::Source,
     restoring,
 };
-use purlin_replica::replica::bridge;
+use purlin_replica::{ExportedEntry, replica::bridge};
 
 use self::{
     export::Exporter,
@@ -99,9 +99,22 @@ pub fn read_page(page: Page, edit: &Edit, contents: &mut Contents) -> Result<Opt
                 tally.list((key, value), true);
             }
         }
-        Piece::Export(_) | Piece::Values(_) | Piece::Crdts(_) => {}
+        Piece::Values(entries) => {
+            list_crdts(entries.iter().filter_map(|it| postcard::from_bytes(it).ok()), tally)
+        }
+        Piece::Crdts(saved) => {
+            list_crdts(bridge::saved_values(&saved).into_iter().flatten(), tally)
+        }
+        Piece::Export(_) => {}
     }
     Ok(Some(page))
+}
+
+fn list_crdts(entries: impl Iterator<Item = ExportedEntry>, tally: &mut Tally) {
+    for entry in entries {
+        tally.count("`cells/` CRDT", 1);
+        tally.list(postcard::to_stdvec(&entry).ok(), entry.lasts());
+    }
 }
 
 impl Part {

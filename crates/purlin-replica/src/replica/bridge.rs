@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::broadcast::{self, error::TryRecvError};
 
 #[doc(hidden)]
-pub use self::saved::{join_saved, save};
+pub use self::saved::{join_saved, save, saved_values};
 use crate::{Cell, Change, Origin, ReplicaSet, digest::digest, slot::Slot};
 
 const BUCKETS: usize = 256;

@@ -4,9 +4,10 @@
 
 use purlin::{
     Node,
-    cells::{Direction, Export},
+    cells::{Direction, Export, read_backup_page},
     host::{
         BackupError, BackupPart, Page,
+        contents::{Contents, Edit, Tally},
         restoring::{Record, exempt},
     },
     replica::{ReplicaSet, Wins},
@@ -453,6 +454,32 @@ fn each_kind_is_restored_once_and_then_follows_the_sender_of_a_one_way_export() 
     at(&world, "a1", |set| set.export().into_iter().all(|it| set.remove(it.key).unwrap()));
     wait(&mut world, secs(5));
     assert_eq!(at(&world, "b1", ReplicaSet::export), []);
+}
+
+fn crdts_in(pages: &[Page]) -> Tally {
+    let mut contents = Contents::default();
+    for page in pages {
+        read_backup_page(page.clone(), &Edit::default(), &mut contents).unwrap();
+    }
+    contents.of("cells/_crdts").clone()
+}
+
+#[test]
+fn the_comparison_after_a_restore_finds_the_crdts_that_have_other_values() {
+    let mut old = federation(&["a1"]);
+    old.at("a1", |node| write_each_kind(node.cells().crdt().unwrap(), "old")).unwrap();
+    let pages = back_up_cell(&mut old, "a1").unwrap();
+    drop(old);
+    let (saved, mut world) = (crdts_in(&pages), new_federation());
+    assert_eq!(Vec::from_iter(saved.counts.values()), [&10]);
+    let missing =
+        |world: &mut World| saved.missing_from(&mut crdts_in(&back_up_cell(world, "a1").unwrap()));
+    restore_on(&mut world, "a1", &pages).unwrap();
+    assert_eq!(missing(&mut world), 0);
+    add(&world, "a1", "cells/k/counter", 1);
+    restore_on(&mut world, "a1", &pages).unwrap();
+    assert_eq!(missing(&mut world), 1);
+    assert_eq!(crdts_in(&totals_page(3)).missing_from(&mut Tally::default()), 3);
 }
 
 /// Returns the page of a backup of release 0.1.2 in which each of the [`COUNTERS`] is `total`, below 64.

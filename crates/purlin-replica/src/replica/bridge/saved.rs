@@ -10,7 +10,7 @@ use purlin_core::{Fnv1a, Incarnation, NodeId, NodeName};
 use purlin_crdt::{CausalContext, DotStore as _, Dots};
 
 use super::{GAPS_MAX, PAGE_DOTS_MAX, Page, Receiver, decode, encode};
-use crate::{ReplicaSet, renumber::Writer};
+use crate::{ExportedEntry, ReplicaSet, renumber::Writer};
 
 /// The maximum size of an encoded span.
 const SPAN_BYTES: usize = 30;
@@ -62,6 +62,12 @@ pub fn save(set: &ReplicaSet, bytes_max: usize) -> Vec<Vec<u8>> {
     encoded.extend((!page.entries.is_empty()).then(|| encode(&page)));
     encoded.extend(pages.iter().map(encode));
     encoded
+}
+
+/// Returns the values in a page of [`save`], or `None` if the page is invalid.
+#[must_use]
+pub fn saved_values(page: &[u8]) -> Option<Vec<ExportedEntry>> {
+    Some(decode::<Page>(page).ok()?.entries.into_iter().map(ExportedEntry::of).collect())
 }
 
 /// Joins a page of [`save`], without the keys that begin with one of `omitted`. No node of `set` may have the name and incarnation of one of its writers.
