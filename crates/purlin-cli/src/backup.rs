@@ -11,6 +11,7 @@
 mod compare;
 mod file;
 mod input;
+mod omitted;
 mod report;
 mod restore;
 mod save;

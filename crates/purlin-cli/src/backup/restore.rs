@@ -24,7 +24,7 @@ use super::{
     check_selected,
     compare::{Differences, compare, kind_of},
     input::Input,
-    is_unknown_parameter, on_node_with_all_data, read_passphrase, report,
+    is_unknown_parameter, omitted, on_node_with_all_data, read_passphrase, report,
     upload::Upload,
 };
 use crate::args::RestoreArgs;
@@ -157,6 +157,12 @@ impl Plan {
         let unusable = |error| Failure::NotDone(format!("cannot use {path}: {error}"));
         let mut input =
             Input::open(file, passphrase.as_ref(), |it| progress.inc(it)).map_err(unusable)?;
+        let mut notes = Vec::new();
+        if new_name.is_none() && omitted::needs_check(&selection) {
+            let all = input.verify(&Edit::default(), |it| progress.inc(it)).map_err(unusable)?;
+            check_selected(omitted::skipped(&selection, &all), &all, &path)?;
+            notes = omitted::outboxes(&selection, &all.contents);
+        }
         let mut edit = Edit { selection, new_name, pending: Selection::default() };
         edit.selection
             .skip
@@ -178,6 +184,8 @@ impl Plan {
             let all = input.verify(&Edit::default(), |it| progress.inc(it)).map_err(unusable)?;
             check_selected(edit.selection.only.iter(), &all, &path)?;
         }
+        drop(progress);
+        notes.iter().for_each(|it| output.note(it));
         let has_programs =
             targets.has(PROGRAMS) && !args.skip_programs && backup.all_counts.programs > 0;
         Ok(Self { path, input, edit, backup, targets, has_programs })

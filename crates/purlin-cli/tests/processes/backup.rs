@@ -226,6 +226,17 @@ fn both_commands_select_parts() {
 }
 
 #[test]
+fn a_restore_refuses_to_skip_a_part_that_a_complete_backup_lacks() {
+    let cluster = with_data();
+    let user = &cluster.sandbox;
+    user.expect_exit(0, "backup file");
+    assert!(user.expect_exit(1, "restore file --skip tables/lgos").contains("no part tables/lgos"));
+    user.expect_exit(0, "restore file --check --skip tables/logs,jobs/history,cells/_crdts");
+    user.expect_exit(0, "backup limited --skip tables/logs");
+    user.expect_exit(0, "restore limited --check --skip tables/logs");
+}
+
+#[test]
 fn a_table_and_a_scope_are_restored_beside_their_originals() {
     let cluster = with_data();
     let user = &cluster.sandbox;

@@ -291,8 +291,11 @@ async fn pages(node: Node) -> Vec<Page> {
 }
 
 pub(crate) async fn pages_of(node: &Node, name: &str) -> Vec<Page> {
-    let (source, part) =
-        (Source::new(cut(node).await.ok(), Selection::default(), false), part(node, name));
+    selected_pages_of(node, name, Selection::default()).await
+}
+
+pub(crate) async fn selected_pages_of(node: &Node, name: &str, selection: Selection) -> Vec<Page> {
+    let (source, part) = (Source::new(cut(node).await.ok(), selection, false), part(node, name));
     let (mut stream, mut pages) = (part.export_from(&source).unwrap(), Vec::new());
     while let Some(page) = std::future::poll_fn(|it| stream.as_mut().poll_next(it)).await {
         pages.push(page.unwrap());

@@ -8,12 +8,19 @@ use parking_lot::Mutex;
 use purlin::{
     Node, NodeBuilder,
     events::{Expected, NewEvent, Query},
-    tables::{Definition, Json, Table, TableError, Transaction},
+    host::{
+        contents::{Contents, Edit},
+        selection::Selection,
+    },
+    tables::{Definition, Json, Table, TableError, Transaction, read_backup_page},
     work::JobFilter,
 };
 use purlin_sim::{World, ms, secs};
 
-use crate::cells::{alarms, wait};
+use crate::{
+    cells::{alarms, wait},
+    cuts::selected_pages_of,
+};
 
 const HOSTS: [&str; 3] = ["a", "b", "c"];
 
@@ -199,4 +206,25 @@ fn an_invalid_job_or_a_transaction_without_a_table_commits_nothing() {
     assert!(errors[0].contains("priority") && errors[1].contains("no table"), "{errors:?}");
     wait(&mut world, secs(10));
     assert_eq!(assert_delivered(&mut world, "b", "counts"), 0);
+}
+
+#[test]
+fn a_backup_of_a_table_and_the_jobs_has_the_jobs_that_wait_in_the_outbox() {
+    let mut world = counting(1, "counts");
+    let parts = async |node: Node| {
+        node.jobs().queue("default").drain().await.unwrap();
+        count(&node, "counts", false).await.unwrap();
+        let mut parts = Vec::new();
+        for only in ["tables/counts,jobs", "tables/counts"] {
+            let (selection, mut contents) =
+                (Selection::parse(Some(only), None).unwrap(), Contents::default());
+            for page in selected_pages_of(&node, "tables", selection).await {
+                read_backup_page(page, &Edit::default(), &mut contents).unwrap();
+            }
+            parts.push(Vec::from_iter(contents.0.into_keys().filter(|it| it != "jobs/history")));
+        }
+        parts
+    };
+    let parts = world.on("a", parts).unwrap();
+    assert_eq!(parts, [vec!["tables/_outbox", "tables/counts"], vec!["tables/counts"]]);
 }

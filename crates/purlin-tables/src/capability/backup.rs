@@ -27,6 +27,7 @@ use crate::{
     definition::{as_shard, is_group},
     limits::{PAGE_ROWS_MAX, TTL_MAX},
     machine::{Changes, Command, Header, Question, Schema, Time, encode},
+    outbox::OUTBOX,
     store::{Freshness, Group},
 };
 
@@ -92,13 +93,28 @@ impl Schema {
     }
 }
 
+/// With jobs or events, a table brings the rows of its outbox. Its last transactions would otherwise lack theirs.
+fn selected(schemas: &[Schema], selection: &Selection) -> Vec<Schema> {
+    let is_named = |it: &Schema| selection.has(&part_of(&it.name));
+    let start = |it: &Schema| it.name.rsplit_once('.').map(|(start, _)| start.to_owned());
+    let is_needed = |outbox: &Schema| {
+        outbox.is_beside(OUTBOX)
+            && outbox.rows > 0
+            && (selection.has("jobs") || selection.may_have("events/"))
+            && !selection.skips(&part_of(&outbox.name))
+            && schemas.iter().any(|it| is_named(it) && start(it) == start(outbox))
+    };
+    schemas.iter().filter(|it| is_named(it) || is_needed(it)).cloned().collect()
+}
+
 impl Export {
     async fn begin(
         group: Arc<Group>,
         selection: &Selection,
     ) -> Result<(Self, Vec<Piece>), TableError> {
         let (mut schemas, revision) = group.schemas(&Question::List, Freshness::LATEST).await?;
-        schemas.retain(|it| selection.has(&part_of(&it.name)) && !it.holds_types());
+        schemas.retain(|it| !it.holds_types());
+        let schemas = selected(&schemas, selection);
         let definitions: Vec<_> = schemas.iter().map(|it| it.definition(false)).collect();
         let first = (!schemas.is_empty()).then_some(Piece::Tables(revision, definitions));
         Ok((

@@ -1,0 +1,72 @@
+//! Checks what the selection of a restore leaves out of the file.
+
+use purlin::host::{
+    contents::{Contents, Tally},
+    selection::{Selection, matches},
+};
+use purlin_command::output::count;
+use purlin_server::backup::Backup;
+
+const OUTBOX: &str = "_outbox";
+
+/// Whether the other functions can find anything. They need a further pass over the file.
+pub(super) fn needs_check(selection: &Selection) -> bool {
+    selection.skip.iter().any(|it| is_named_by_user(it))
+        || selection.only.iter().any(|it| it.starts_with("tables/"))
+}
+
+/// Purlin's own parts are often empty, and a backup then lacks them.
+fn is_named_by_user(pattern: &str) -> bool {
+    pattern.contains('/') && !pattern.contains("/_") && !pattern.starts_with("jobs/")
+}
+
+/// Returns the patterns of `--skip` that must match a part of `all`, because they are otherwise mistyped.
+pub(super) fn skipped<'a>(
+    selection: &'a Selection,
+    all: &'a Backup,
+) -> impl Iterator<Item = &'a String> {
+    let may_lack = |pattern: &String| {
+        all.summary.selection.is_some() || all.summary.missing.keys().any(|it| matches(it, pattern))
+    };
+    selection.skip.iter().filter(move |it| is_named_by_user(it) && !may_lack(it))
+}
+
+/// Describes each outbox with rows that `selection` leaves out, although it has a table beside it.
+pub(super) fn outboxes(selection: &Selection, all: &Contents) -> Vec<String> {
+    let describe = |(part, tally): (&String, &Tally)| {
+        let start = part.strip_suffix(OUTBOX).filter(|it| it.ends_with(['/', '.']))?;
+        let rows = *tally.counts.get("row").filter(|it| **it > 0)?;
+        let is_beside = |it: &&String| it.strip_prefix(start).is_some_and(|it| !it.contains('.'));
+        let is_needed = all.0.keys().filter(is_beside).any(|it| selection.has(it));
+        (is_needed && !selection.has(part) && !selection.skips(part)).then(|| {
+            format!(
+                "the last transactions have {} in {part}, which is not selected: restore it to deliver their jobs and events",
+                count(rows, "row")
+            )
+        })
+    };
+    all.0.iter().filter_map(describe).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outbox_with_rows_is_named_if_only_the_tables_beside_it_are_selected() {
+        let mut all = Contents::default();
+        for (table, rows) in [("users", 1), ("_outbox", 2), ("shop.orders", 1), ("shop._outbox", 0)]
+        {
+            all.of(&format!("tables/{table}")).count("row", rows);
+        }
+        let notes = |only, skip| outboxes(&Selection::parse(Some(only), skip).unwrap(), &all);
+        assert!(notes("tables/users", None)[0].contains("2 rows in tables/_outbox"));
+        for (only, skip) in [
+            ("tables/shop.orders", None),
+            ("tables", None),
+            ("tables/users", Some("tables/_outbox")),
+        ] {
+            assert_eq!(notes(only, skip), [""; 0], "{only}");
+        }
+    }
+}
