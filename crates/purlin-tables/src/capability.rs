@@ -18,7 +18,7 @@ use tokio::runtime::Handle;
 
 use crate::{
     Tables,
-    outbox::{Outboxes, Receiver, relay},
+    outbox::{Destination, Outboxes, relay},
     tables::{Inner, Source},
 };
 
@@ -196,8 +196,8 @@ impl TablesService {
 
     /// Names the store that takes the jobs or events of transactions. For Purlin's own crates.
     #[doc(hidden)]
-    pub fn deliver_to(&self, name: &'static str, receiver: Arc<dyn Receiver>) {
-        self.tables.inner.outboxes.receivers.lock().insert(name, receiver);
+    pub fn deliver_to(&self, name: &'static str, destination: Arc<dyn Destination>) {
+        self.tables.inner.outboxes.destinations.lock().insert(name, destination);
     }
 
     fn close(&self) {

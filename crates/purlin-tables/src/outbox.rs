@@ -28,7 +28,7 @@ use crate::{
 };
 
 pub(crate) const OUTBOX: &str = "_outbox";
-/// The table of the rows that their receiver has refused.
+/// The table of the rows that their destination has refused.
 pub(crate) const DEAD_LETTERS: &str = "_outbox_dead";
 /// The bounds of each of these tables. The relay has a whole outbox in memory.
 const ROWS_MAX: u64 = 100_000;
@@ -39,19 +39,19 @@ const ITEM_BYTES_MAX: usize = ROW_BYTES_MAX - (8 << 10);
 /// A job that is not enqueued yet, as [`Transaction::enqueue`] takes it.
 pub trait OutboxJob {
     #[doc(hidden)]
-    fn into_letter(self) -> Letter;
+    fn into_item(self) -> OutboxItem;
 }
 
 /// An append that is not awaited yet, as [`Transaction::append`] takes it.
 pub trait OutboxAppend {
     #[doc(hidden)]
-    fn into_letter(self) -> Letter;
+    fn into_item(self) -> OutboxItem;
 }
 
 type Encode = Box<dyn FnOnce(String) -> BoxFuture<'static, Result<Json, TableError>> + Send>;
 
-/// An item for a [`Receiver`]. It is encoded at the commit, when its row has an id.
-pub struct Letter {
+/// An item for a [`Destination`]. It is encoded at the commit, when its row has an id.
+pub struct OutboxItem {
     to: String,
     /// The lock only makes an attempt `Sync`.
     encode: Mutex<Encode>,
@@ -59,10 +59,10 @@ pub struct Letter {
 
 /// A row of an outbox.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Stored {
+pub struct OutboxRow {
     /// Unique, and rising with the writer's clock.
     pub id: String,
-    /// The name of the receiver. A slash and an address within it may follow.
+    /// The name of the destination. A slash and an address within it may follow.
     to: String,
     pub item: Json,
     /// The refusal of a dead letter.
@@ -89,9 +89,9 @@ pub struct Delivered {
 }
 
 /// A store that takes the rows of outboxes.
-pub trait Receiver: Send + Sync {
+pub trait Destination: Send + Sync {
     /// Delivers `rows`, which all have one `address`.
-    fn deliver<'a>(&'a self, address: &'a str, rows: &'a [Stored]) -> BoxFuture<'a, Delivered>;
+    fn deliver<'a>(&'a self, address: &'a str, rows: &'a [OutboxRow]) -> BoxFuture<'a, Delivered>;
 }
 
 /// What the transactions and the relay of one node share.
@@ -100,7 +100,7 @@ pub(crate) struct Outboxes {
     /// Part of the id of each row that this incarnation writes.
     writer: String,
     written: AtomicU64,
-    pub(crate) receivers: Mutex<BTreeMap<&'static str, Arc<dyn Receiver>>>,
+    pub(crate) destinations: Mutex<BTreeMap<&'static str, Arc<dyn Destination>>>,
     /// The outboxes that may have new rows, by name.
     woken: Mutex<BTreeMap<String, Table<Json>>>,
     wake: Notify,
@@ -118,7 +118,7 @@ impl Transaction {
     /// The job is stored once, shortly after the commit, also if this node fails. A job that the store refuses
     /// becomes a dead letter. The store recognises a repeated delivery among its last 250,000 requests.
     pub fn enqueue(&self, job: impl OutboxJob) -> Result<(), TableError> {
-        self.send(job.into_letter())
+        self.send(job.into_item())
     }
 
     /// Stores the events of `append`, such as `scope.append(event)`, if this transaction commits.
@@ -130,25 +130,26 @@ impl Transaction {
     /// The events are stored once and together, shortly after the commit. The appends of one outbox to one scope keep
     /// the order of their commits. An append that the scope refuses becomes a dead letter.
     pub fn append(&self, append: impl OutboxAppend) -> Result<(), TableError> {
-        self.send(append.into_letter())
+        self.send(append.into_item())
     }
 
-    /// Writes `letters` to the outbox beside `table`, and returns that outbox.
+    /// Writes `items` to the outbox beside `table`, and returns that outbox.
     pub(crate) async fn post(
         &self,
         table: &Table<Json>,
-        letters: Vec<Letter>,
+        items: Vec<OutboxItem>,
     ) -> Result<Table<Json>, TableError> {
         let outboxes = &table.group.outboxes;
         let outbox = table.beside(OUTBOX, "id").await?;
         check_not_full(&outbox.schema)?;
         // The rows of a commit get their revisions in the order of their ids, so all have one time.
         let now = table.group.clock.wall();
-        for Letter { to, encode } in letters {
-            // A node has no receivers while it stops.
-            outboxes.receiver(&to).map_err(StoreError::Unavailable)?;
+        for OutboxItem { to, encode } in items {
+            // A node has no destinations while it stops.
+            outboxes.destination(&to).map_err(StoreError::Unavailable)?;
             let id = outboxes.next_id(now);
-            let row = Stored { item: encode.into_inner()(id.clone()).await?, id, to, error: None };
+            let row =
+                OutboxRow { item: encode.into_inner()(id.clone()).await?, id, to, error: None };
             check_size(
                 "the size of a job or an append in bytes",
                 row.item.as_str().len(),
@@ -160,7 +161,7 @@ impl Transaction {
     }
 }
 
-impl Letter {
+impl OutboxItem {
     /// `encode` gets the id of the row.
     pub fn new<F>(to: impl Into<String>, encode: impl FnOnce(String) -> F + Send + 'static) -> Self
     where
@@ -170,13 +171,13 @@ impl Letter {
     }
 }
 
-impl OutboxJob for Letter {
-    fn into_letter(self) -> Letter {
+impl OutboxJob for OutboxItem {
+    fn into_item(self) -> OutboxItem {
         self
     }
 }
 
-impl Stored {
+impl OutboxRow {
     fn to_json(&self) -> Result<Json, TableError> {
         Json::parse(serde_json::to_string(self).expect("it has only texts and JSON"))
     }
@@ -197,7 +198,7 @@ impl Outboxes {
 
     /// Drops the handles that refer back to this value.
     pub(crate) fn close(&self) {
-        self.receivers.lock().clear();
+        self.destinations.lock().clear();
         self.woken.lock().clear();
     }
 
@@ -206,16 +207,16 @@ impl Outboxes {
         format!("{:012x}-{}-{number:012x}", now.as_millis(), self.writer)
     }
 
-    /// Returns the receiver and the address that `to` names.
-    fn receiver<'a>(&self, to: &'a str) -> Result<(Arc<dyn Receiver>, &'a str), String> {
+    /// Returns the destination and the address that `to` names.
+    fn destination<'a>(&self, to: &'a str) -> Result<(Arc<dyn Destination>, &'a str), String> {
         let (name, address) = to.split_once('/').unwrap_or((to, ""));
-        let receiver = self.receivers.lock().get(name).cloned();
+        let destination = self.destinations.lock().get(name).cloned();
         let missing = || {
             format!(
                 "this node has no running store of {name:.50} that all nodes of the table share"
             )
         };
-        Ok((receiver.ok_or_else(missing)?, address))
+        Ok((destination.ok_or_else(missing)?, address))
     }
 }
 
@@ -235,9 +236,9 @@ fn check_not_full(Schema { name, rows, bytes, .. }: &Schema) -> Result<(), Table
     ))))
 }
 
-impl fmt::Debug for Letter {
+impl fmt::Debug for OutboxItem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "letter to {}", self.to)
+        write!(f, "item to {}", self.to)
     }
 }
 

@@ -31,7 +31,7 @@ use crate::{
         Header, PREFIX_BYTES, Put, Question, RangeCheck, RawPage, RawRow, Select, Time, Ttl,
         encode, rows_prefix,
     },
-    outbox::Letter,
+    outbox::OutboxItem,
     store::{Freshness, Group},
     write::RowChange,
 };
@@ -54,8 +54,8 @@ struct Attempt {
     group: Option<Arc<Group>>,
     /// That table.
     first: Option<Table<Json>>,
-    letters: Vec<Letter>,
-    /// The table to which the letters were written.
+    items: Vec<OutboxItem>,
+    /// The table to which the items were written.
     outbox: Option<Table<Json>>,
     /// The last recovery against which that group's handles had been checked at that time.
     recovery: u64,
@@ -249,21 +249,20 @@ impl Transaction {
         self.0.lock().writable = Some(tables);
     }
 
-    pub(crate) fn send(&self, letter: Letter) -> Result<(), TableError> {
+    pub(crate) fn send(&self, item: OutboxItem) -> Result<(), TableError> {
         let mut attempt = self.0.lock();
         attempt.failure.clone().map_or(Ok(()), Err)?;
-        attempt.letters.push(letter);
-        let checked =
-            check_size("the number of jobs and appends", attempt.letters.len(), WRITES_MAX);
+        attempt.items.push(item);
+        let checked = check_size("the number of jobs and appends", attempt.items.len(), WRITES_MAX);
         drop(attempt);
         self.record(checked)
     }
 
-    /// Writes the letters after the body has ended. A failure keeps the attempt from committing.
+    /// Writes the items after the body has ended. A failure keeps the attempt from committing.
     fn post_letters(&self) -> Option<BoxFuture<'_, ()>> {
         let mut attempt = self.0.lock();
-        let letters = std::mem::take(&mut attempt.letters);
-        if letters.is_empty() || attempt.failure.is_some() {
+        let items = std::mem::take(&mut attempt.items);
+        if items.is_empty() || attempt.failure.is_some() {
             return None;
         }
         let first = attempt.first.clone().ok_or_else(|| {
@@ -272,7 +271,7 @@ impl Transaction {
             TableError::Invalid(text.to_owned())
         });
         Some(Box::pin(async move {
-            let outbox = self.record(async { self.post(&first?, letters).await }.await);
+            let outbox = self.record(async { self.post(&first?, items).await }.await);
             self.0.lock().outbox = outbox.ok();
         }))
     }

@@ -69,7 +69,7 @@ mod worker;
 pub mod workflow;
 
 #[doc(hidden)]
-pub use self::capability::transactions::letter;
+pub use self::capability::transactions::outbox_item;
 pub use alarms::Alarms;
 pub use archive::Archive;
 pub use backoff::Backoff;

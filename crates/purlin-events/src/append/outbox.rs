@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use purlin_host::Host;
 use purlin_tables::{
     Json, OutboxAppend, StoreError, TableError, TablesCapability,
-    outbox::{Delivered, Delivery, Letter, Receiver, Stored},
+    outbox::{Delivered, Delivery, Destination, OutboxItem, OutboxRow},
 };
 use serde::{Deserialize, Serialize};
 
@@ -52,8 +52,8 @@ pub(crate) fn register(host: &Host, store: &EventStore) {
 }
 
 impl OutboxAppend for Append {
-    fn into_letter(self) -> Letter {
-        Letter::new(format!("{EVENTS}/{}", self.scope.name()), |id| encode(self, id))
+    fn into_item(self) -> OutboxItem {
+        OutboxItem::new(format!("{EVENTS}/{}", self.scope.name()), |id| encode(self, id))
     }
 }
 
@@ -105,7 +105,7 @@ impl Item {
 }
 
 /// Stores the events of `rows` in one step. An import skips those that an earlier delivery has stored.
-async fn store(scope: &Scope, rows: &[Stored]) -> Result<(), EventError> {
+async fn store(scope: &Scope, rows: &[OutboxRow]) -> Result<(), EventError> {
     let invalid = |why: String| EventError::Invalid(format!("invalid events: {why}"));
     let (nonce, recovery) = (scope.random(), Some(scope.last_recovery()));
     let mut command =
@@ -122,8 +122,8 @@ async fn store(scope: &Scope, rows: &[Stored]) -> Result<(), EventError> {
     appended.map(drop)
 }
 
-impl Receiver for Events {
-    fn deliver<'a>(&'a self, scope: &'a str, rows: &'a [Stored]) -> BoxFuture<'a, Delivered> {
+impl Destination for Events {
+    fn deliver<'a>(&'a self, scope: &'a str, rows: &'a [OutboxRow]) -> BoxFuture<'a, Delivered> {
         Box::pin(async move {
             let mut results = Vec::new();
             let all = async {

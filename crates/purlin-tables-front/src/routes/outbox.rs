@@ -36,7 +36,7 @@ pub(super) async fn prepare(
     }
     #[cfg(feature = "work")]
     for job in purlin_work_front::build_jobs(context, &body.enqueue).await? {
-        effects.push(Box::new(move |tx| tx.enqueue(purlin_work::letter(job.clone()))));
+        effects.push(Box::new(move |tx| tx.enqueue(purlin_work::outbox_item(job.clone()))));
     }
     Ok(effects)
 }

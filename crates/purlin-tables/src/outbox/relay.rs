@@ -12,7 +12,7 @@ use std::{
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 
-use super::{DEAD_LETTERS, Delivered, Delivery, OUTBOX, Stored, check_not_full};
+use super::{DEAD_LETTERS, Delivered, Delivery, OUTBOX, OutboxRow, check_not_full};
 use crate::{
     Consistency, Entry, Json, Table, TableError, Tables, Transaction,
     limits::PAGE_ROWS_MAX,
@@ -120,17 +120,17 @@ async fn step(
 }
 
 /// An administrator can write any row. An invalid one is kept whole, as the item of a dead letter.
-fn parse(row: &Json) -> Stored {
+fn parse(row: &Json) -> OutboxRow {
     serde_json::from_str(row.as_str()).unwrap_or_else(|_| {
         let fields =
             serde_json::from_str::<BTreeMap<String, Json>>(row.as_str()).unwrap_or_default();
         let id = fields.get("id").map(ToString::to_string).unwrap_or_default();
-        Stored { id, to: String::new(), item: row.clone(), error: None }
+        OutboxRow { id, to: String::new(), item: row.clone(), error: None }
     })
 }
 
 /// Returns the rows by their address, in the order of their commits.
-async fn read(outbox: &Table<Json>) -> Result<BTreeMap<String, Vec<Stored>>, TableError> {
+async fn read(outbox: &Table<Json>) -> Result<BTreeMap<String, Vec<OutboxRow>>, TableError> {
     let query = outbox.query().limit(PAGE_ROWS_MAX);
     let mut page = query.page().await?;
     let (revision, mut rows) = (page.revision, page.rows);
@@ -147,23 +147,23 @@ async fn read(outbox: &Table<Json>) -> Result<BTreeMap<String, Vec<Stored>>, Tab
     Ok(lanes)
 }
 
-async fn deliver(outbox: &Table<Json>, to: &str, mut rows: &[Stored]) -> Result<(), TableError> {
+async fn deliver(outbox: &Table<Json>, to: &str, mut rows: &[OutboxRow]) -> Result<(), TableError> {
     let mut waits = None;
     while !rows.is_empty() {
         let mut bytes = 0;
-        let fits = |row: &&Stored| {
+        let fits = |row: &&OutboxRow| {
             bytes += row.item.as_str().len();
             bytes <= BATCH_BYTES_MAX
         };
         let batch;
         (batch, rows) =
             rows.split_at(rows.iter().take(BATCH_ROWS_MAX).take_while(fits).count().max(1));
-        let Delivered { results, stopped } = match outbox.group.outboxes.receiver(to) {
+        let Delivered { results, stopped } = match outbox.group.outboxes.destination(to) {
             _ if to.is_empty() => {
                 let why = "the row needs an `item`, and a text as `id` and as `to`".to_owned();
                 Delivered { results: vec![Delivery::Refused(why); batch.len()], stopped: None }
             }
-            Ok((receiver, address)) => receiver.deliver(address, batch).await,
+            Ok((destination, address)) => destination.deliver(address, batch).await,
             Err(why) => Delivered { results: Vec::new(), stopped: Some(why) },
         };
         run(Transaction::WITHIN, |tx| settle(tx, outbox, batch, &results)).await?;
@@ -181,10 +181,10 @@ async fn deliver(outbox: &Table<Json>, to: &str, mut rows: &[Stored]) -> Result<
 async fn settle(
     tx: Transaction,
     outbox: &Table<Json>,
-    rows: &[Stored],
+    rows: &[OutboxRow],
     results: &[Delivery],
 ) -> Result<(), TableError> {
-    for (Stored { id, to, item, .. }, result) in rows.iter().zip(results) {
+    for (OutboxRow { id, to, item, .. }, result) in rows.iter().zip(results) {
         let key = if to.is_empty() { outbox.key_of(item) } else { Json::from_value(id) }?;
         match result {
             Delivery::Later(_) => continue,
@@ -194,7 +194,7 @@ async fn settle(
                 let dead = outbox.beside(DEAD_LETTERS, "id").await?;
                 check_not_full(&dead.schema)?;
                 let error = Some(format!("{why:.500}"));
-                let row = Stored { id: id.clone(), to: to.clone(), item: item.clone(), error };
+                let row = OutboxRow { id: id.clone(), to: to.clone(), item: item.clone(), error };
                 tx.put(&dead, &row.to_json()?)?;
             }
             Delivery::Done => {}

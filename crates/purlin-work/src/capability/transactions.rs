@@ -8,7 +8,7 @@ use purlin_core::Advice;
 use purlin_host::Host;
 use purlin_tables::{
     Json, OutboxJob, StoreError, TableError, TablesCapability,
-    outbox::{Delivered, Delivery, Letter, Receiver, Stored},
+    outbox::{Delivered, Delivery, Destination, OutboxItem, OutboxRow},
 };
 use purlin_work_engine::{Command, NewJob, RefusalKind};
 
@@ -29,16 +29,16 @@ pub(super) fn register(host: &Host, service: &JobService) {
 }
 
 impl<R> OutboxJob for Enqueue<R> {
-    fn into_letter(self) -> Letter {
+    fn into_item(self) -> OutboxItem {
         let job = self.returning::<()>();
-        Letter::new(JOBS, |_| async { encode(&job.build().await.map_err(table_error)?.1) })
+        OutboxItem::new(JOBS, |_| async { encode(&job.build().await.map_err(table_error)?.1) })
     }
 }
 
-/// Returns the letter of a job that is already built. For Purlin's own crates.
+/// Returns the item of a job that is already built. For Purlin's own crates.
 #[must_use]
-pub fn letter(job: NewJob) -> Letter {
-    Letter::new(JOBS, |_| async move { encode(&job) })
+pub fn outbox_item(job: NewJob) -> OutboxItem {
+    OutboxItem::new(JOBS, |_| async move { encode(&job) })
 }
 
 fn encode(job: &NewJob) -> Result<Json, TableError> {
@@ -54,10 +54,10 @@ fn table_error(error: WorkError) -> TableError {
     }
 }
 
-impl Receiver for Jobs {
-    fn deliver<'a>(&'a self, _: &'a str, rows: &'a [Stored]) -> BoxFuture<'a, Delivered> {
+impl Destination for Jobs {
+    fn deliver<'a>(&'a self, _: &'a str, rows: &'a [OutboxRow]) -> BoxFuture<'a, Delivered> {
         self.1.start();
-        let submit = |row: &Stored| {
+        let submit = |row: &OutboxRow| {
             let job = serde_json::from_str(row.item.as_str())
                 .map_err(|why| format!("invalid job: {why}"))?;
             Ok(self.0.submit(Command::Enqueue {
