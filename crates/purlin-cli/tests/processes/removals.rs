@@ -127,9 +127,13 @@ fn a_removal_does_not_count_on_a_node_with_a_hold() {
 #[test]
 fn a_change_of_the_voters_of_main_ends_when_the_other_groups_have_followed() {
     let cluster = filled(3);
-    assert_eq!(run(&cluster, 1, "raft members main --voters n1").0, Some(0));
+    let change = |option| {
+        let (code, text) = run(&cluster, 1, &format!("raft members main {option}"));
+        assert_eq!(code, Some(0), "{text}");
+    };
+    change("--voters n1");
     wait_for(&cluster, 1, "status", 0, "purlin.events.default: leader n1, voters n1,");
-    assert_eq!(run(&cluster, 1, "raft members main --spread 3").0, Some(0));
+    change("--spread 3");
     wipe(&cluster, 1);
     assert_has_all_data(&cluster, 2);
 }
