@@ -44,6 +44,8 @@ const WAIT: Duration = Duration::from_secs(2);
 const OVERDUE_AFTER: Duration = Duration::from_millis(1_500);
 /// How long after a reply with everything a link reports no lag.
 pub(crate) const NO_LAG_FOR: Duration = WAIT.saturating_add(OVERDUE_AFTER);
+/// Covers the way of a replicated value between the gateway and the other nodes of a cell.
+pub(crate) const SPREADS_WITHIN: Duration = Duration::from_secs(2);
 /// The time beyond [`WAIT`] after which a pull has failed.
 const FAILED_AFTER: Duration = Duration::from_secs(8);
 const PAGE_BYTES_MAX: usize = 512 << 10;
@@ -239,14 +241,21 @@ impl Feeds {
     ) -> Result<std::convert::Infallible, CellError> {
         let ((name, cell), session) = (link, gateway.rng.lock().next_u64());
         let declared = gateway.export(name, cell, Direction::Receive)?;
-        let mut sink = self.sink(gateway, &declared, cell)?;
+        let (mut sink, mut restore) =
+            (self.sink(gateway, &declared, cell)?, gateway.restore_version());
         loop {
             if gateway.export(name, cell, Direction::Receive)?.copy_name != declared.copy_name {
                 return Err(CellError::unavailable("the copy has a new name"));
             }
             let ask = match &mut sink {
                 Sink::Topics => topics.ask(),
-                Sink::Replica(receiver) => receiver.ask().into(),
+                Sink::Replica(receiver) => {
+                    let version = gateway.restore_version();
+                    if std::mem::replace(&mut restore, version) != version {
+                        receiver.compare_after(SPREADS_WITHIN);
+                    }
+                    receiver.ask().into()
+                }
                 Sink::Events(sink) => sink.ask().await?,
                 Sink::Tenants(sink) => sink.ask(gateway, cell)?,
             };

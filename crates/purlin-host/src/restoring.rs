@@ -175,6 +175,12 @@ impl Restoring {
         Some(self.0.record.borrow().clone()).filter(|it| !it.id.is_empty())
     }
 
+    /// Returns the version of the record, also after the restore has ended.
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.0.record.borrow().version
+    }
+
     /// Returns when all parts of `kind` were last restored, as a Unix time in microseconds.
     #[must_use]
     pub fn restored_at(&self, kind: &str) -> Option<u64> {

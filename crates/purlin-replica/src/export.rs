@@ -110,6 +110,14 @@ impl ExportedEntry {
         }) && !self.items.is_empty()
     }
 
+    /// Sorts the values of a multi-value register, whose order depends on their dots.
+    #[doc(hidden)]
+    pub fn sort(&mut self) {
+        self.items.sort_by_key(|it| {
+            if let Item::MultiValue(value) = it { Some(value.clone()) } else { None }
+        });
+    }
+
     /// Whether the imports of two nodes would add up.
     #[doc(hidden)]
     #[must_use]
@@ -164,11 +172,12 @@ fn check_total(total: u128) -> Result<(), WriteError> {
     if total / SHARE_MAX.unsigned_abs() < SHARES_MAX { Ok(()) } else { Err(OVERFLOW) }
 }
 
-/// Divides a total into counts that one writer can have. The first is the smallest, because this node continues it.
+/// Divides a total into counts that one writer can have. This node continues the first, which is zero if there are several.
 fn shares(total: i128) -> impl Iterator<Item = i128> {
-    let further = (total.abs() - 1).max(0) / SHARE_MAX;
-    let full = SHARE_MAX * total.signum();
-    std::iter::once(total - further * full).chain((0..further).map(move |_| full))
+    let full = (total.abs() - 1).max(0) / SHARE_MAX;
+    let share = SHARE_MAX * total.signum();
+    let own = (full > 0).then_some(0).into_iter();
+    own.chain([total - full * share]).chain((0..full).map(move |_| share))
 }
 
 fn own_share(total: impl TryInto<i64>) -> Result<i64, WriteError> {

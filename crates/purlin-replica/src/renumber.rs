@@ -1,4 +1,4 @@
-//! Gives the entries of a backup consecutive dots of a writer that exists only in that backup.
+//! Gives the entries of a backup consecutive dots of writers that exist only in that backup, one for each original writer.
 //!
 //! With their own dots, the entries would leave a gap in the causal context for each overwritten value. A restore cannot
 //! close those gaps: the backup of another replica can hold such a dot, and may never receive its replacement.
@@ -28,38 +28,45 @@ use purlin_crdt::{
     store::Scope,
 };
 
+use serde::{Deserialize, Serialize};
+
 use crate::cell::Cell;
 
-/// The bits that are set in the tag of each backup's writer.
+/// The tag of a backup's writer has these bits set, then a hash of the original writer, and then one of the backup.
 const BACKUP: u64 = 0xffff << 48;
+const ORIGIN: u64 = 0xf_ffff << 28;
 
 /// The restored counts of a counter, each with its original dot.
 pub(crate) type Shares<V> = DotFun<NodeTag, (Dot<NodeTag>, V)>;
-/// Returns the next new dot.
-pub(crate) type NewDot<'a> = dyn FnMut() -> Dot<NodeTag> + 'a;
+/// Returns the new dot for an original one.
+pub(crate) type NewDot<'a> = dyn FnMut(&Dot<NodeTag>) -> Dot<NodeTag> + 'a;
 /// Receives the dots of one register, element, field or counter.
 pub(crate) type Visit<'a> = dyn FnMut(&[Dot<NodeTag>]) + 'a;
 
-/// The writer of one backup.
-#[derive(Debug)]
-pub(crate) struct Writer {
-    last: Dot<NodeTag>,
+/// The writers of one backup. Backups store this type.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Writers {
+    hash: u64,
+    /// The last counter of each.
+    last: BTreeMap<NodeTag, u64>,
 }
 
-impl Writer {
+impl Writers {
     /// `hash` must differ between backups.
     pub(crate) fn new(hash: u64) -> Self {
-        Self { last: Dot { node: NodeTag(BACKUP | hash), counter: 0 } }
+        Self { hash: (hash ^ (hash >> 32)) & !(BACKUP | ORIGIN), last: BTreeMap::new() }
     }
 
-    /// Returns `cell` with this writer's next dots.
+    /// Returns `cell` with the next dots of these writers.
     pub(crate) fn renumber(&mut self, cell: Cell) -> Cell {
         let mut parts = cell.into_parts();
         parts.restored_counter = shares(&mut parts.counter, &parts.restored_counter);
         parts.restored_grow_counter = shares(&mut parts.grow_counter, &parts.restored_grow_counter);
-        Cell::of(parts.renumbered(&mut || {
-            self.last.counter += 1;
-            self.last
+        Cell::of(parts.renumbered(&mut |original| {
+            let node = NodeTag(BACKUP | origin(original) | self.hash);
+            let counter = self.last.entry(node).or_default();
+            *counter += 1;
+            Dot { node, counter: *counter }
         }))
     }
 }
@@ -112,8 +119,8 @@ fn latest<V: Copy>(
 /// Returns the values of a multi-value register, without the restored ones that it has twice.
 pub(crate) fn values(register: &DotFun<NodeTag, Bytes>) -> impl Iterator<Item = &Bytes> {
     let is_repeat = move |dot: &Dot<NodeTag>, value| {
-        let mut earlier = register.iter().take_while(|(other, _)| other.node != dot.node);
-        is_restored(dot) && earlier.any(|(_, it)| it == value)
+        let mut earlier = register.iter().take_while(|(other, _)| *other != dot);
+        is_restored(dot) && earlier.any(|(other, it)| it == value && origin(other) == origin(dot))
     };
     register.iter().filter(move |(dot, value)| !is_repeat(dot, *value)).map(|(_, value)| value)
 }
@@ -122,7 +129,15 @@ fn is_restored(dot: &Dot<NodeTag>) -> bool {
     dot.node.0 & BACKUP == BACKUP
 }
 
-/// Returns the restored dots of each register, element, field or counter of `ours` from which `theirs` has removed a dot.
+/// Returns a hash of the dot's original writer, which is the same in all backups.
+fn origin(dot: &Dot<NodeTag>) -> u64 {
+    // The tags of similar nodes differ in few of their high bits.
+    let mixed = || dot.node.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> BACKUP.count_ones();
+    ORIGIN & if is_restored(dot) { dot.node.0 } else { mixed() }
+}
+
+/// Returns the restored dots of `ours` for whose write `theirs` has removed another dot: one of the same original writer, in
+/// the same register, element, field or counter.
 ///
 /// The sender of a one-way export never receives the dots of its receiver's backup, so its removal cannot name them.
 pub(crate) fn superseded(
@@ -141,8 +156,10 @@ pub(crate) fn superseded(
     let mut removed = Vec::new();
     let mut check = |value: &[Dot<NodeTag>]| {
         let is_removed = |dot| seen.contains(dot) && !kept.contains(dot);
-        if value.len() > 1 && value.iter().any(is_restored) && value.iter().any(is_removed) {
-            removed.extend(value.iter().copied().filter(is_restored));
+        for dot in value.iter().filter(|it| is_restored(it)) {
+            if value.iter().any(|it| it != dot && origin(it) == origin(dot) && is_removed(it)) {
+                removed.push(*dot);
+            }
         }
     };
     ours.parts().into_iter().for_each(|parts| parts.visit_values(&mut check));
@@ -164,7 +181,7 @@ pub(crate) trait Renumber {
 
 impl<V: Clone> Renumber for DotFun<NodeTag, V> {
     fn renumbered(&self, new: &mut NewDot<'_>) -> Self {
-        union(self.iter().map(|(_, value)| Self::one(new(), value.clone())))
+        union(self.iter().map(|(dot, value)| Self::one(new(dot), value.clone())))
     }
 
     fn visit_values(&self, visit: &mut Visit<'_>) {
@@ -174,7 +191,7 @@ impl<V: Clone> Renumber for DotFun<NodeTag, V> {
 
 impl Renumber for DotSet<NodeTag> {
     fn renumbered(&self, new: &mut NewDot<'_>) -> Self {
-        union(self.iter().map(|_| Self::one(new())))
+        union(self.iter().map(|dot| Self::one(new(dot))))
     }
 
     fn visit_values(&self, visit: &mut Visit<'_>) {

@@ -2,7 +2,7 @@
 //! is the id of the federation and a [`Piece`], in CBOR: format 1.
 //!
 //! Other cells have later copies of most of this. So a restore into the same federation brings back only the
-//! exports, tenants that no longer exist, and the CRDTs that the cell does not receive.
+//! exports and the tenants that no longer exist, and merges the CRDTs.
 
 mod export;
 mod tenant;
@@ -26,7 +26,7 @@ use self::{
     tenant::{Age, End, Plan},
 };
 use crate::{
-    CellError, Cells, Direction, Export, Store,
+    CellError, Cells, Export, Store,
     export::Kind,
     gateway::restores::KNOWN_WITHIN,
     state::{directory::Closed, keys::Record},
@@ -102,17 +102,16 @@ pub fn read_page(page: Page, edit: &Edit, contents: &mut Contents) -> Result<Opt
         Piece::Values(entries) => {
             list_crdts(entries.iter().filter_map(|it| postcard::from_bytes(it).ok()), tally)
         }
-        Piece::Crdts(saved) => {
-            list_crdts(bridge::saved_values(&saved).into_iter().flatten(), tally)
-        }
+        Piece::Crdts(saved) => list_crdts(bridge::saved_values(&saved).into_iter(), tally),
         Piece::Export(_) => {}
     }
     Ok(Some(page))
 }
 
 fn list_crdts(entries: impl Iterator<Item = ExportedEntry>, tally: &mut Tally) {
-    for entry in entries {
-        tally.count("`cells/` CRDT", 1);
+    for mut entry in entries {
+        entry.sort();
+        tally.count("`cells/` value", 1);
         tally.list(postcard::to_stdvec(&entry).ok(), entry.lasts());
     }
 }
@@ -175,16 +174,16 @@ impl Part {
         }
     }
 
-    /// In the same federation, the other cells have later values of the CRDTs that this cell receives.
     async fn restore_crdts(&self, federation: u64, page: &[u8]) -> Result<(), CellError> {
-        let exports = match self.is_new(federation).await? {
-            true => Vec::new(),
-            false => self.cells.request::<Inventory>(Request::Inventory).await?.exports,
+        let set = self.cells.crdt()?;
+        let joined = if self.is_new(federation).await? {
+            bridge::join_saved(set, page)
+        } else {
+            let exports = self.cells.request::<Inventory>(Request::Inventory).await?.exports;
+            let exported = exports.iter().filter(|it| it.kind == Kind::Crdt);
+            bridge::rejoin_saved(set, page, &Vec::from_iter(exported.map(|it| &*it.pattern)))
         };
-        let received =
-            exports.iter().filter(|it| it.kind == Kind::Crdt && it.direction != Direction::Send);
-        let (set, received) = (self.cells.crdt()?, Vec::from_iter(received.map(|it| &*it.pattern)));
-        bridge::join_saved(set, page, &received).map_err(CellError::unavailable)?;
+        joined.map_err(CellError::unavailable)?;
         set.persisted().await.map_err(CellError::unavailable)
     }
 

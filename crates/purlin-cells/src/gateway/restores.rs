@@ -36,6 +36,11 @@ impl Gateway {
         self.host.upgrade()?.restoring().refusal(|pending| pending.has(part))
     }
 
+    /// Changes with each step of a restore in this cell.
+    pub(crate) fn restore_version(&self) -> Option<u64> {
+        Some(self.host.upgrade()?.restoring().version())
+    }
+
     /// Lists the parts that other cells restore, each with the explanation.
     pub(super) fn closed_by_others(&self) -> Vec<(String, String)> {
         let view = self.view.lock();

@@ -271,8 +271,11 @@ impl Plan {
             note_kept_crdts(node, backup, output).await;
         }
         for (part, difference) in merged.iter().take(FAILURES_SHOWN) {
-            output
-                .note(&format!("{part} has kept its state from before this restore: {difference}"));
+            let cause = match part.as_str() {
+                "cells/_crdts" => "is merged with the other values of the federation",
+                _ => "has kept its state from before this restore",
+            };
+            output.note(&format!("{part} {cause}: {difference}"));
         }
         if output.is_json() {
             let fields = json!({ "file": path, "url": url, "expired": expired, "merged": merged, "paused": args.paused });

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::broadcast::{self, error::TryRecvError};
 
 #[doc(hidden)]
-pub use self::saved::{join_saved, save, saved_values};
+pub use self::saved::{join_saved, rejoin_saved, save, saved_values};
 use crate::{Cell, Change, Origin, ReplicaSet, digest::digest, slot::Slot};
 
 const BUCKETS: usize = 256;
@@ -43,7 +43,6 @@ struct Ask {
     keys: Vec<Bytes>,
 }
 
-/// Backups store this type.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Page {
     /// An empty cell stands for a key that the sender does not have.
@@ -199,6 +198,12 @@ impl Receiver {
         let (keys, now) = (Prefix::new(set, prefix), set.clock().now());
         let (origin, unasked) = (NodeId::new(origin, FOREIGN), BTreeSet::new());
         Self { keys, origin, unasked, compare_at: now, close_gaps_at: now }
+    }
+
+    /// Compares all keys after `delay`. The sender does not learn that a restore has brought back keys which it has removed.
+    #[doc(hidden)]
+    pub fn compare_after(&mut self, delay: Duration) {
+        self.compare_at = self.keys.set.clock().now() + delay;
     }
 
     /// Returns the next request.

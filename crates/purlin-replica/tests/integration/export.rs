@@ -65,7 +65,7 @@ async fn an_expired_entry_is_not_imported() {
 async fn totals_beyond_64_bits_are_imported_and_keep_counting() {
     let (a, b, full) = (node("a", 1).await, node("b", 1).await, i128::from(i64::MAX));
     connect_all(&[&a, &b]);
-    let total = 3 * full + 5;
+    let total = 3 * full;
     let entries = [
         postcard::to_stdvec(&("counter", vec![(3_u8, -total)])),
         postcard::to_stdvec(&("grow", vec![(6_u8, total.unsigned_abs())])),

@@ -388,7 +388,7 @@ fn a_count_is_restored_once_whatever_was_exported_at_the_backups_and_restores() 
 }
 
 #[test]
-fn a_restore_into_the_same_federation_adds_the_counts_that_no_other_cell_sends() {
+fn a_restore_into_the_same_federation_brings_back_a_removed_count_only_if_it_is_not_exported() {
     let mut world = federation(&["a1"]);
     export(&mut world, &HOSTS, &Export::crdt("cells/all/"));
     export(&mut world, &["a1"], &Export::crdt("cells/from-a/").direction(Direction::Send));
@@ -422,14 +422,127 @@ fn write_each_kind(set: &ReplicaSet, value: &'static str) {
     set.add_resettable("cells/k/resettable", 5).unwrap();
 }
 
-#[test]
-fn each_kind_is_restored_once_and_then_follows_the_sender_of_a_one_way_export() {
-    fn at<T: Send + 'static>(world: &World, host: &str, run: fn(&ReplicaSet) -> T) -> T {
-        world.at(host, move |node| run(node.cells().crdt().unwrap())).unwrap()
-    }
+fn at<T: Send + 'static>(world: &World, host: &str, run: fn(&ReplicaSet) -> T) -> T {
+    world.at(host, move |node| run(node.cells().crdt().unwrap())).unwrap()
+}
+
+fn remove_all(set: &ReplicaSet) {
+    set.export().into_iter().for_each(|it| assert!(set.remove(it.key).unwrap()));
+}
+
+/// The cell `a` sends `cells/k/` to the others.
+fn with_one_way_export() -> World {
     let mut world = federation(&["a1"]);
     export(&mut world, &["a1"], &Export::crdt("cells/k/").direction(Direction::Send));
     export(&mut world, &HOSTS[1..], &Export::crdt("cells/k/").direction(Direction::Receive));
+    world
+}
+
+#[test]
+fn a_removal_after_a_restore_leaves_the_writes_that_only_the_receiver_had() {
+    let mut old = with_one_way_export();
+    at(&old, "b1", |set| write_each_kind(set, "old"));
+    at(&old, "a1", |set| write_each_kind(set, "old"));
+    wait(&mut old, secs(5));
+    let backups = HOSTS.map(|host| (host, back_up_cell(&mut old, host).unwrap()));
+    let after_removal = |mut world: World| {
+        at(&world, "a1", remove_all);
+        wait(&mut world, secs(5));
+        at(&world, "b1", ReplicaSet::export)
+    };
+    let expected = after_removal(old);
+    assert_eq!(expected.len(), 10);
+    let mut world = new_federation();
+    for (host, pages) in &backups {
+        restore_on(&mut world, host, pages).unwrap();
+    }
+    wait(&mut world, secs(15));
+    assert_eq!(after_removal(world), expected);
+}
+
+/// Starts the only node of `cell` with an empty disk.
+fn replace_cell(world: &mut World, cell: &'static str) {
+    let host = format!("{cell}1");
+    wait(world.crash(&host).lose_disk(&host), secs(30));
+    on(world, "c1", async move |node| node.cells().forget(cell).await);
+    wait(world.restart(&host).unwrap(), secs(30));
+}
+
+#[test]
+fn a_replaced_sender_undoes_no_removal_and_its_own_removals_arrive() {
+    let mut world = with_one_way_export();
+    at(&world, "a1", |set| write_each_kind(set, "old"));
+    let (saved, pages) = (at(&world, "a1", ReplicaSet::export), back_up_cell(&mut world, "a1"));
+    wait(&mut world, secs(5));
+    at(&world, "a1", |set| set.remove("cells/k/set").unwrap());
+    wait(&mut world, secs(5));
+    let later = at(&world, "b1", ReplicaSet::export);
+    replace_cell(&mut world, "a");
+    restore_on(&mut world, "a1", &pages.unwrap()).unwrap();
+    wait(&mut world, secs(15));
+    assert_eq!(["a1", "b1"].map(|host| at(&world, host, ReplicaSet::export)), [saved, later]);
+    at(&world, "a1", remove_all);
+    wait(&mut world, secs(5));
+    assert_eq!(at(&world, "b1", ReplicaSet::export), []);
+}
+
+#[test]
+fn a_replaced_receiver_gets_its_own_writes_back_and_the_later_removals_of_the_sender() {
+    let mut world = with_one_way_export();
+    add(&world, "b1", "cells/k/own", 10);
+    add(&world, "a1", "cells/k/removed", 1);
+    wait(&mut world, secs(5));
+    let pages = back_up_cell(&mut world, "b1").unwrap();
+    at(&world, "a1", remove_all);
+    replace_cell(&mut world, "b");
+    export(&mut world, &["b1"], &Export::crdt("cells/k/").direction(Direction::Receive));
+    wait(&mut world, secs(15));
+    restore_on(&mut world, "b1", &pages).unwrap();
+    world
+        .on("b1", async |node| node.host().record_restore(Record::default()).await)
+        .unwrap()
+        .unwrap();
+    wait(&mut world, secs(10));
+    let counts = ["cells/k/own", "cells/k/removed"].map(|name| count(&world, "b1", name));
+    assert_eq!(counts, [Some(10), None]);
+}
+
+#[test]
+fn a_restored_tenant_has_only_the_cells_of_its_newest_copy() {
+    let mut old = federation(&["a1"]);
+    let place = |world: &mut World, cell: &'static str, standbys: &[&str]| {
+        let standbys = Vec::from_iter(standbys.iter().map(|it| (*it).to_owned()));
+        on(world, "a1", async move |node| {
+            let cells = node.cells().within(secs(15));
+            cells.place("t", Some(cell), Some(&standbys)).await?;
+            cells.settled("t").await?;
+            cells.place("t", None, Some(&standbys)).await?;
+            cells.tenant("t").put(cell, "").await
+        });
+        wait(world, secs(5));
+    };
+    let pages = |world: &mut World, host| {
+        world.on(host, async |node| pages_of(&node, "cells").await).unwrap()
+    };
+    place(&mut old, "a", &[]);
+    let first = pages(&mut old, "a1");
+    place(&mut old, "b", &["c"]);
+    let newer = ["b1", "c1"].map(|host| (host, pages(&mut old, host)));
+    drop(old);
+    for (host, pages) in &newer {
+        let mut world = new_federation();
+        restore_on(&mut world, "a1", &first).unwrap();
+        restore_on(&mut world, host, pages).unwrap();
+        let home = on(&mut world, host, async |node| node.cells().settled("t").await);
+        let mut cells = [home.standbys, vec![home.cell]].concat();
+        cells.sort();
+        assert_eq!(cells, ["b", "c"], "{host}");
+    }
+}
+
+#[test]
+fn each_kind_is_restored_once_and_then_follows_the_sender_of_a_one_way_export() {
+    let mut world = with_one_way_export();
     // The second round restores what a restore has brought.
     for seed in [2, 3] {
         at(&world, "a1", |set| write_each_kind(set, "old"));
@@ -451,7 +564,7 @@ fn each_kind_is_restored_once_and_then_follows_the_sender_of_a_one_way_export() 
     at(&world, "a1", |set| set.remove_element("cells/k/set", &"old".into()).unwrap());
     wait(&mut world, secs(5));
     assert_eq!(at(&world, "b1", ReplicaSet::export), at(&world, "a1", ReplicaSet::export));
-    at(&world, "a1", |set| set.export().into_iter().all(|it| set.remove(it.key).unwrap()));
+    at(&world, "a1", remove_all);
     wait(&mut world, secs(5));
     assert_eq!(at(&world, "b1", ReplicaSet::export), []);
 }

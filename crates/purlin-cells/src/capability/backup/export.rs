@@ -63,7 +63,7 @@ impl Exporter {
         let mut steps = VecDeque::new();
         let declared = exports.into_iter().filter(|export| *export != Export::tenants());
         steps.extend(declared.map(|it| (EXPORTS.to_owned(), Step::Piece(Piece::Export(it)))));
-        // They follow the exports, which decide what a restore into the same federation omits.
+        // They follow the exports, which decide whether a removed value returns in the same federation.
         steps.push_back((CRDTS.to_owned(), Step::Crdts));
         let homed = BTreeMap::from_iter(tenants);
         let saved: Vec<(String, Option<Age>)> = match &source.cut {

@@ -168,9 +168,16 @@ impl Part {
         }
         self.close(&part_of(tenant), restore).await?;
         global.put_if(&key, own.encode(), entry.map_or(0, |it| it.version)).await?;
-        if home.is_none() || own.age.is_home {
+        let cells = [standbys, std::slice::from_ref(&own.cell)].concat();
+        // The home that an older copy has named may no longer be permitted to have the tenant.
+        let may_stay = |home: &Assignment| earlier.is_none() || cells.contains(&home.cell);
+        if own.age.is_home || !home.as_ref().is_some_and(may_stay) {
             self.cells.place(tenant, Some(&own.cell), Some(standbys)).await?;
             self.cells.settled(tenant).await?;
+        }
+        // A handover has made the former home a standby.
+        if home.is_some() && (own.age.is_home || earlier.is_some()) {
+            self.cells.place(tenant, None, Some(&cells)).await?;
         }
         if earlier.is_some() {
             self.clear(tenant).await?;

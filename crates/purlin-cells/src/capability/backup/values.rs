@@ -10,11 +10,13 @@ use purlin_replica::ExportedEntry;
 use tokio::time::{Instant, sleep};
 
 use super::{CRDTS, Part, WITHIN, claim_key};
-use crate::{CellError, ExportStatus, feed::NO_LAG_FOR, state::CELLS_MAX};
+use crate::{
+    CellError, ExportStatus,
+    feed::{NO_LAG_FOR, SPREADS_WITHIN},
+    state::CELLS_MAX,
+};
 
 const POLL_EVERY: Duration = Duration::from_millis(250);
-/// Covers the way from the gateway to the other nodes of a cell.
-const SPREADS_WITHIN: Duration = Duration::from_secs(2);
 
 fn covers(export: &ExportStatus, key: &[u8]) -> bool {
     export.name.strip_prefix("crdt:").is_some_and(|prefix| key.starts_with(prefix.as_bytes()))
