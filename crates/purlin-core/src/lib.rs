@@ -33,6 +33,8 @@ pub mod hlc;
 pub mod ids;
 #[doc(hidden)]
 pub mod invariants;
+#[doc(hidden)]
+pub mod json;
 mod repoll;
 pub mod rng;
 #[doc(hidden)]

@@ -38,7 +38,7 @@ pub fn upcast<Old: DeserializeOwned, New: Serialize>(
     json: &[u8],
     convert: impl FnOnce(Old) -> New,
 ) -> Result<Vec<u8>, String> {
-    let converted = serde_json::from_slice(json).and_then(|old| serde_json::to_vec(&convert(old)));
+    let converted = read(json).and_then(|old| serde_json::to_vec(&convert(old)));
     converted.map_err(|error| error.to_string())
 }
 
@@ -53,14 +53,19 @@ pub(crate) fn schema_of<E: EventType>() -> u32 {
 
 pub(crate) fn decode<E: EventType>(schema: u32, json: &[u8]) -> Result<E, String> {
     let json = event_types::upcast(E::UPCASTERS, schema, json)?;
-    serde_json::from_slice(&json).map_err(|error| error.to_string())
+    read(&json).map_err(|error| error.to_string())
+}
+
+/// Decodes a user's value, which another release may have written.
+pub(crate) fn read<T: DeserializeOwned>(stored: &[u8]) -> serde_json::Result<T> {
+    purlin_core::read_json!(stored)
 }
 
 /// Returns the entry that `#[event]` links into the program.
 #[must_use]
 pub const fn linked<E: EventType>() -> Linked {
     let labels = |json: &[u8]| {
-        let event = serde_json::from_slice::<E>(json).map_err(|error| error.to_string())?;
+        let event = read::<E>(json).map_err(|error| error.to_string())?;
         Ok((event.tags(), event.subject()))
     };
     Linked { name: E::NAME, rust_name: std::any::type_name::<E>, upcasters: E::UPCASTERS, labels }

@@ -253,7 +253,7 @@ impl<T: DeserializeOwned + Send + 'static> Input for T {
                 .map_err(|why| refuse(format!("{}: {why}", event.name)))?,
             None => message.payload()[..].into(),
         };
-        serde_json::from_slice(&json).map_err(|why| match message.header(FORGOTTEN) {
+        purlin_core::read_json!(&json).map_err(|why| match message.header(FORGOTTEN) {
             Some(_) => refuse("the subject of the event was forgotten".to_owned()),
             None => refuse(why.to_string()),
         })

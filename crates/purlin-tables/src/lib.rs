@@ -46,6 +46,7 @@ mod column_types;
 mod definition;
 mod error;
 mod feed;
+mod fit;
 pub mod limits;
 mod machine;
 #[doc(hidden)]

@@ -104,7 +104,7 @@ impl<R: Row> Codec for R {
         for (from, upgrade) in (1..).zip(R::UPGRADES).filter(|(from, _)| *from >= version) {
             json = upgrade(&json).map_err(|why| format!("version {from}: {why}"))?.into();
         }
-        serde_json::from_slice(&json).map_err(|error| error.to_string())
+        purlin_core::read_json!(&json).map_err(|error| error.to_string())
     }
 }
 

@@ -126,6 +126,7 @@ impl Tables {
         let definition = Definition { name: name.to_owned(), ..Definition::of::<R>() };
         check_not_reserved(name)?;
         let table = self.create_for(&definition, R::row_fields()).await?.with_type::<R>();
+        table.check_fit().await?;
         Box::pin(table.complete_indexes()).await?;
         Ok(table)
     }

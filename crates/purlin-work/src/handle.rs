@@ -60,7 +60,7 @@ impl<R> JobHandle<R> {
         R: DeserializeOwned,
     {
         let result = self.work.result_of(self.id(), within).await?;
-        serde_json::from_str(&result).map_err(|error| WaitError::Undecodable(error.to_string()))
+        crate::kind::json::read(&result).map_err(|error| WaitError::Undecodable(error.to_string()))
     }
 
     /// Reads the job's state, progress and latest error.

@@ -98,7 +98,7 @@ impl Job {
     /// Returning this error costs no try, and leaves the job to other nodes. If none can decode the
     /// arguments, the job is parked until a node registers its kind again.
     pub fn args<A: DeserializeOwned>(&self) -> Result<A, JobError> {
-        serde_json::from_str(self.args_json()).map_err(|error| self.undecodable(&error))
+        crate::kind::json::read(self.args_json()).map_err(|error| self.undecodable(&error))
     }
 
     /// Returns the tags.

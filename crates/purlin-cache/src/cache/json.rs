@@ -1,12 +1,19 @@
-//! Detects a field in cached JSON that the reader's type lacks.
+//! Decodes cached JSON unless the reader's type would lose a part of it.
 
-use std::collections::BTreeSet;
+use std::{cell::Cell, collections::BTreeSet};
 
-use serde::Serialize;
+use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
+pub(super) fn read_whole<V: Serialize + DeserializeOwned>(stored: &[u8]) -> Option<V> {
+    let has_loss = Cell::new(false);
+    let value = purlin_core::read_json!(stored, &|_| has_loss.set(true)).ok()?;
+    // Only the second check sees into flattened and tagged types.
+    (!has_loss.get() && !loses_field(stored, &value)).then_some(value)
+}
+
 /// Whether `stored` has a field with a value that `decoded`, which was read from it, does not write.
-pub(super) fn loses_field(stored: &[u8], decoded: &impl Serialize) -> bool {
+fn loses_field(stored: &[u8], decoded: &impl Serialize) -> bool {
     if !stored.contains(&b'{') {
         return false;
     }

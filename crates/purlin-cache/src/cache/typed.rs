@@ -5,7 +5,7 @@ use std::{error::Error, fmt, marker::PhantomData, time::Duration};
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{RawCache, Ttl, json::loses_field};
+use super::{RawCache, Ttl, json::read_whole};
 use crate::{
     error::{CacheError, LoadError},
     stats::{CacheStats, count},
@@ -59,7 +59,7 @@ impl<V: Serialize + DeserializeOwned> Cache<V> {
 
     fn decode(&self, json: Option<Bytes>) -> Option<V> {
         let json = json?;
-        let value = serde_json::from_slice(&json).ok().filter(|value| !loses_field(&json, value));
+        let value = read_whole(&json);
         if value.is_none() {
             count(&self.raw.state().counts.undecodable);
         }

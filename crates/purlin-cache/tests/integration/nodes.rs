@@ -554,6 +554,11 @@ async fn a_cache_enforces_its_limits() {
     words.raw().put("w", Bytes::from_static(b"{"), Ttl::Usual).await.unwrap();
     assert_eq!(words.get("w").await.unwrap(), None);
     assert_eq!(words.stats().undecodable, 1);
+    let rates: Cache<f32> = words.raw().clone().typed();
+    for (json, expected) in [("0.1", Some(0.1)), ("1234567.89", None)] {
+        rates.raw().put("r", json, Ttl::Usual).await.unwrap();
+        assert_eq!(rates.get("r").await.unwrap(), expected);
+    }
 }
 
 #[tokio::test]

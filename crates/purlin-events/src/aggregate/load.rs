@@ -56,7 +56,7 @@ pub(crate) fn to_json<A: Aggregate>(state: &A) -> Result<String, EventError> {
 }
 
 pub(crate) fn from_json<A: Aggregate>(json: &str) -> serde_json::Result<A> {
-    serde_json::from_str(json)
+    crate::typed::read(json.as_bytes())
 }
 
 impl<A: Aggregate> Loaded<A> {

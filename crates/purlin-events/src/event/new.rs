@@ -49,7 +49,7 @@ impl NewEvent {
     /// Encodes a typed event, with its schema version, tags and subject.
     pub fn of<E: EventType>(event: &E) -> Self {
         // An event that no reader can decode would stop every subscription.
-        let checked = |data: Vec<u8>| serde_json::from_slice::<E>(&data).map(|_| data);
+        let checked = |data: Vec<u8>| crate::typed::read::<E>(&data).map(|_| data);
         let (data, error) =
             match serde_json::to_vec(&purlin_backend::json::Canonical(event)).and_then(checked) {
                 Ok(data) => (data, None),

@@ -28,7 +28,7 @@ pub struct Tx {
 fn decode<T: DeserializeOwned>(key: &str, value: &[u8]) -> Result<T, EventError> {
     let undecodable =
         |why| EventError::Undecodable(format!("cannot decode the key {key:?}: {why}"));
-    serde_json::from_slice(value).map_err(undecodable)
+    crate::typed::read(value).map_err(undecodable)
 }
 
 impl Tx {

@@ -1,13 +1,18 @@
-//! Derives keys from JSON text without changing its numbers.
+//! Decodes the JSON of users, and derives keys from it without changing its numbers.
 
 use std::collections::BTreeMap;
 
 use purlin_work_engine::Json;
-use serde::ser::Error as _;
+use serde::{de::DeserializeOwned, ser::Error as _};
 use serde_json::{Error, Result, Value};
 
 /// The deepest nesting that [`canonical`] accepts. `serde_json` has the same limit.
 const DEPTH_MAX: usize = 128;
+
+/// Decodes arguments or a result, which another release may have written.
+pub(crate) fn read<T: DeserializeOwned>(text: &str) -> Result<T> {
+    purlin_core::read_json!(text.as_bytes())
+}
 
 /// Returns `json` without spaces, with sorted keys and with uniform escapes. Numbers keep their text.
 pub(crate) fn canonical(json: &str) -> Result<String> {

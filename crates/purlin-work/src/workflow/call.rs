@@ -122,7 +122,7 @@ impl<T: DeserializeOwned, K> Future for Call<T, K> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let (id, json) = ready!(self.raw.poll(context))?;
-        match serde_json::from_str(&json) {
+        match crate::kind::json::read(&json) {
             Ok(value) => Poll::Ready(Ok(value)),
             // `run` must not see this as a failed step, because it would undo a sound workflow.
             Err(error) => {

@@ -257,7 +257,7 @@ impl StepOptions {
 }
 
 pub(super) fn accepts<T: DeserializeOwned>(json: &str) -> serde_json::Result<()> {
-    serde_json::from_str::<T>(json).map(drop)
+    crate::kind::json::read::<T>(json).map(drop)
 }
 
 fn erase<C, A, R, E, F>(function: impl Fn(C, A) -> F + Send + Sync + 'static) -> Erased<C, E>
@@ -267,7 +267,7 @@ where
     F: Future<Output = Result<R, E>> + Send + 'static,
 {
     Arc::new(move |context, input| {
-        let future = function(context, serde_json::from_str(input)?);
+        let future = function(context, crate::kind::json::read(input)?);
         Ok(Box::pin(async move { Ok(serde_json::to_string(&future.await?)) }))
     })
 }

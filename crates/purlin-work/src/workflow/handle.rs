@@ -73,9 +73,9 @@ impl<R> WorkflowHandle<R> {
     /// # Errors
     /// Also [`WorkError::Invalid`] if the answer is not a `T`.
     pub async fn query<T: DeserializeOwned>(&self, name: &str) -> Result<T, WorkError> {
-        serde_json::from_str(&self.work().query_workflow(self.id(), name).await?).map_err(|error| {
-            WorkError::Invalid(format!("the answer to {name:?} does not decode: {error}"))
-        })
+        crate::kind::json::read(&self.work().query_workflow(self.id(), name).await?).map_err(
+            |error| WorkError::Invalid(format!("the answer to {name:?} does not decode: {error}")),
+        )
     }
 
     /// Reads the journal, oldest entry first. Encrypted values stay encrypted.

@@ -1,4 +1,4 @@
-//! Tests two releases of an application's events side by side. Real nodes run them, because the macros need a scope.
+//! Tests two releases of an application's stored types side by side. Real nodes run them, because the macros need a scope.
 
 #![expect(clippy::unused_async, reason = "the handlers of a projection are async")]
 
@@ -183,4 +183,46 @@ async fn deploy_queries(query: fn(&[&str]) -> Query) {
     let narrowed = subscribe(&["Returned"]).await;
     scope.append((Paid { order: 2 }, Returned { order: 2 })).await.unwrap();
     assert_eq!(in_time(narrowed.next()).await.unwrap().events()[0].kind(), "Returned");
+}
+
+#[tokio::test]
+async fn each_store_warns_of_a_field_that_this_release_does_not_read() {
+    use purlin::{events::NewEvent, tables::Json};
+    use purlin_work::{JobError, Kind, Worker};
+
+    #[purlin::event]
+    #[derive(purlin::Row, Serialize, Deserialize)]
+    #[row(table = "carts")]
+    struct Cart {
+        #[row(key)]
+        id: u8,
+        coupon: Option<u8>,
+    }
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let writer = std::sync::Arc::new(log.reopen().unwrap());
+    let logger = tracing_subscriber::fmt().with_env_filter("warn").with_writer(writer);
+    tracing::subscriber::set_global_default(logger.finish()).unwrap();
+    let (cluster, scope) = start().await;
+    let (jobs, tables) = (cluster.nodes[&1].jobs(), cluster.nodes[&1].tables());
+    let with = |field: &str| format!(r#"{{"id":1,"{field}":7}}"#);
+
+    let run = async |_, cart: Cart| Ok::<_, JobError>(cart.coupon);
+    jobs.register(Worker::new().job(Kind::new("pay"), run)).await.unwrap();
+    let job = jobs.job("pay", &Json::parse(with("of_job")).unwrap()).enqueue().await.unwrap();
+    let ended = jobs.handle::<Option<u8>>(job.id());
+    assert_eq!(ended.wait(purlin_testkit::TIMEOUT).await.unwrap(), None);
+
+    let carts = tables.open::<Cart>().await.unwrap();
+    tables.table("carts").await.unwrap().put(&Json::parse(with("of_row")).unwrap()).await.unwrap();
+    let consumer = scope.subscribe(Subscription::new("carts", Query::all())).await.unwrap();
+    scope.append(NewEvent::new("Cart", with("of_event"))).await.unwrap();
+    let batch = in_time(consumer.next()).await.unwrap();
+    for _ in 0..2 {
+        assert_eq!(carts.get(&1).await.unwrap().unwrap().coupon, None);
+        assert_eq!(batch.events()[0].decode::<Cart>().unwrap().coupon, None);
+    }
+    let log = std::fs::read_to_string(log.path()).unwrap();
+    let warnings = ["of_job", "of_row", "of_event"]
+        .map(|field| log.matches(&format!("Cart.{field} has a stored value")).count());
+    assert_eq!(warnings, [1; 3], "{log}");
 }

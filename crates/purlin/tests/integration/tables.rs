@@ -384,6 +384,27 @@ async fn a_renamed_indexed_field_is_refused_until_its_old_index_is_removed() {
 }
 
 #[tokio::test]
+async fn a_key_of_another_type_is_refused_unless_some_rows_have_that_type() {
+    #[derive(Debug, purlin::Row, Serialize, Deserialize)]
+    #[row(table = "users")]
+    struct ByText {
+        #[row(key)]
+        id: String,
+        email: String,
+        city: String,
+        age: u8,
+    }
+    let (_dir, node, _) = with_users().await;
+    let error = node.tables().open::<ByText>().await.unwrap_err().to_string();
+    assert!(error.contains("ByText.id expects a string"), "{error}");
+    let row = Json::parse(r#"{"id":"a","email":"a","city":"","age":1}"#).unwrap();
+    node.tables().table("users").await.unwrap().put(&row).await.unwrap();
+    node.tables().open::<ByText>().await.unwrap();
+    let error = node.tables().open::<User>().await.unwrap().query().all().await.unwrap_err();
+    assert!(error.to_string().contains("User.id: invalid type"), "{error}");
+}
+
+#[tokio::test]
 async fn old_code_that_reads_and_writes_a_row_keeps_a_new_field() {
     let (_dir, node, users) = with_users().await;
     let (tables, json) = (node.tables(), node.tables().table("users").await.unwrap());
