@@ -27,6 +27,8 @@ pub use self::{
 };
 use crate::{LateWrites, ReplicaConfig, ReplicaSet};
 
+/// The sets whose entries can cross between cells.
+const EXPORTED: [&str; 2] = ["cells", "flags"];
 /// Timeout for flushing the final changes of one log to disk (estimate).
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a shutdown without a drain waits for local writes to reach other members. Allows a few
@@ -99,7 +101,9 @@ impl ReplicaSets {
             folder::check(data, dir)?;
         }
         let (name, journal, hlc) = (config.name, sets.section.journal, Arc::clone(host.hlc()));
-        let set = ReplicaSet::start_with(config, journal, host.transport()?, hlc, host.fork_rng())?;
+        let cell = EXPORTED.contains(&name).then(|| host.settings().text("cells.name")).flatten();
+        let (transport, rng) = (host.transport()?, host.fork_rng());
+        let set = ReplicaSet::start_in(cell.as_deref(), config, journal, transport, hlc, rng)?;
         set.leave_with(cluster, late);
         sets.started.lock().push((set.clone(), late));
         if set.is_durable() {

@@ -188,6 +188,18 @@ impl ReplicaSet {
     /// # Errors
     /// As [`ReplicaSet::start`].
     pub fn start_with(
+        config: ReplicaConfig,
+        journal: JournalConfig,
+        transport: &Transport,
+        hlc: Arc<Hlc>,
+        rng: Rng,
+    ) -> Result<Self, StartError> {
+        Self::start_in(None, config, journal, transport, hlc, rng)
+    }
+
+    /// See [`Sync::in_cell`] for `cell`.
+    pub(crate) fn start_in(
+        cell: Option<&str>,
         mut config: ReplicaConfig,
         journal: JournalConfig,
         transport: &Transport,
@@ -197,6 +209,7 @@ impl ReplicaSet {
         let clock = Arc::clone(transport.clock());
         config.sync.durable = config.dir.is_some();
         let sync = Sync::new(config.sync, transport.node(), clock.now(), rng);
+        let sync = cell.into_iter().fold(sync, Sync::in_cell);
         let opened = Recovered::open(&config, journal, sync)?;
         let Recovered { mut sync, view, log, log_size, mut begun } = opened;
         let earlier_writers = sync.known_incarnations().named(&transport.node().name);
@@ -405,7 +418,8 @@ impl ReplicaSet {
     #[must_use]
     pub fn seen(&self, incarnation: NodeTag) -> u64 {
         let sync = self.inner.sync.lock();
-        sync.store().history().seen_of(incarnation)
+        let [plain, salted] = sync.tags(incarnation).map(|it| sync.store().history().seen_of(it));
+        plain.max(salted)
     }
 
     /// Returns the number of local and remote changes published to readers so far.

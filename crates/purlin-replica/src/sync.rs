@@ -309,6 +309,8 @@ pub struct ContextSize {
 pub struct Sync {
     config: SyncConfig,
     me: NodeTag,
+    /// See [`Sync::in_cell`].
+    salt: u64,
     store: Store,
     log: Log,
     /// The position of the last local write in the log.
@@ -342,6 +344,7 @@ impl Sync {
         let me = NodeTag::of(node);
         Self {
             me,
+            salt: 0,
             store: Store::new(me),
             log: Log::new(config.log_bytes_max),
             last_written: 0,
@@ -362,6 +365,21 @@ impl Sync {
             incarnations: Incarnations::default(),
             config,
         }
+    }
+
+    /// Makes the dots of this new replica differ from those of a node in another cell, which can have the same name and
+    /// start in the same millisecond.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_cell(self, cell: &str) -> Self {
+        let salt = purlin_core::Fnv1a::hash(cell.as_bytes());
+        let me = NodeTag(self.me.0 ^ salt);
+        Self { me, store: Store::new(me), salt, ..self }
+    }
+
+    /// Returns the tags that the dots of an incarnation can have, given either. Release 0.1.2 does not use the salt.
+    pub(crate) fn tags(&self, tag: NodeTag) -> [NodeTag; 2] {
+        [tag, NodeTag(tag.0 ^ self.salt)]
     }
 
     /// Replays a journal record of an earlier incarnation. Replay all records in order before any
@@ -579,8 +597,9 @@ impl Sync {
     }
 
     fn handle_up(&mut self, now: Instant, node: NodeId, out: &mut Vec<Output>) {
-        let tag = NodeTag::of(&node);
-        if self.incarnations.has_ended(tag) || self.store.history().is_pruned(tag) {
+        let has_ended =
+            |tag| self.incarnations.has_ended(tag) || self.store.history().is_pruned(tag);
+        if self.tags(NodeTag::of(&node)).into_iter().any(has_ended) {
             // Other replicas were notified that this incarnation ended, so its later writes would
             // count as deleted. It keeps those writes, and can detect this because they are never
             // confirmed.

@@ -166,9 +166,12 @@ impl Overlay {
         let Tallies { members, held, send_at, .. } = &mut self.tallies;
         let Ok(me) = members.binary_search(&NodeTag::of(&self.me)) else { return };
         let (incarnation, is_full) = (received.incarnation, held.len() >= HELD_MAX);
+        let is_member = |tag: &NodeTag| members.binary_search(tag).is_ok();
         let held = match held.entry(incarnation) {
             Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(_) if is_full || members.binary_search(&incarnation).is_ok() => return,
+            Entry::Vacant(_) if is_full || step.sync.tags(incarnation).iter().any(is_member) => {
+                return;
+            }
             Entry::Vacant(entry) => {
                 let Some(watermark) = step.sync.acknowledge_ended(incarnation) else { return };
                 let mut tally = Tally { watermark, ..Tally::new(incarnation, members.len()) };

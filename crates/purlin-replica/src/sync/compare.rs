@@ -493,7 +493,8 @@ impl Sync {
         peer.completed = number;
         let keeps_own = peer.theirs.as_ref().is_some_and(|theirs| theirs.keeps_own);
         if let Some(seen) = seen {
-            let author = keeps_own.then(|| NodeTag::of(from));
+            let [_, salted] = self.tags(NodeTag::of(from));
+            let author = keeps_own.then_some(salted);
             self.absorb(from, seen, author, out);
             self.persist(out, || Record::Absorb(seen.clone(), author));
         }

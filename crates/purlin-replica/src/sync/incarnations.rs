@@ -162,7 +162,9 @@ impl Sync {
             }
         }
         self.incarnations.present = membership.others.into_iter().map(|node| node.name).collect();
-        ended.into_iter().for_each(|incarnation| self.end(incarnation));
+        for incarnation in ended {
+            self.tags(incarnation).into_iter().for_each(|tag| self.end(tag));
+        }
         if self.incarnations.known != before {
             self.persist(out, || Record::Lives(self.incarnations.known.clone()));
         }
@@ -174,7 +176,8 @@ impl Sync {
             return;
         }
         self.incarnations.known.ended.insert(incarnation);
-        self.peers.retain(|node, _| NodeTag::of(node) != incarnation);
+        let tags = self.tags(incarnation);
+        self.peers.retain(|node, _| !tags.contains(&NodeTag::of(node)));
     }
 
     /// Returns the ended incarnations in the causal context.
@@ -231,7 +234,8 @@ impl Sync {
         incarnation: NodeTag,
     ) -> Option<CausalContext<NodeTag>> {
         self.end(incarnation);
-        let is_neighbour = self.peers.keys().any(|node| NodeTag::of(node) == incarnation);
+        let tags = self.tags(incarnation);
+        let is_neighbour = self.peers.keys().any(|node| tags.contains(&NodeTag::of(node)));
         (incarnation != self.me && !is_neighbour).then(|| self.store.history().dots_of(incarnation))
     }
 

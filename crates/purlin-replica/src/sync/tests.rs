@@ -755,3 +755,21 @@ fn the_pieces_from_a_partial_copy_replay_to_the_same_entries() {
     assert!(replayed.store().iter().eq(cluster.nodes[1].sync.store().iter()));
     assert_eq!(["k2", "k3", "k4"].map(|key| cluster.has(1, key)), [false, true, true]);
 }
+
+#[test]
+fn nodes_of_two_cells_with_one_name_and_incarnation_keep_each_others_writes() {
+    let [mut eu, us] = ["eu", "us"].map(|cell| {
+        let mut cluster = TestCluster::new(["n1"]);
+        let sync = Sync::new(SyncConfig::default(), &id("n1"), Instant::ZERO, Rng::from_seed(7));
+        cluster.nodes[0].sync = sync.in_cell(cell);
+        cluster.nodes[0].sync.begin(&Interest::all(), &mut Vec::new());
+        cluster.put(0, cell);
+        cluster
+    });
+    let theirs = us.nodes[0].sync.store();
+    let entries = theirs.iter().map(|(slot, cell)| (slot.clone(), cell.clone())).collect();
+    let context = (theirs.context(), &purlin_crdt::Dots::default());
+    let sync = &mut eu.nodes[0].sync;
+    sync.join_foreign((eu.now, WALL), &id("us"), entries, context, &mut Vec::new()).unwrap();
+    assert!(eu.has(0, "eu") && eu.has(0, "us"));
+}

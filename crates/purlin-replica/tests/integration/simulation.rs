@@ -88,6 +88,7 @@ struct World {
     part_bytes: usize,
     /// The probability of a compaction step per action.
     compacts: f64,
+    cell: Option<&'static str>,
     /// The topology that the next views announce.
     announced: purlin_cluster::Topology,
     /// Members without a replica.
@@ -171,6 +172,7 @@ impl World {
             draining: BTreeSet::new(),
             sent: BTreeMap::new(),
             overlay_messages: 0,
+            cell: (seed % 3 == 2).then_some("eu"),
         };
         for n in 0..size {
             let node = world.start_node(n, 1, Vec::new());
@@ -190,7 +192,8 @@ impl World {
     fn start_node(&mut self, n: usize, incarnation: u64, disk: Vec<Vec<u8>>) -> Node {
         let id = NodeId::new(NodeName::parse(&format!("n{n}")).unwrap(), Incarnation(incarnation));
         let rng = self.rng.fork();
-        let mut sync = Sync::new(self.config, &id, self.now, rng);
+        let sync = Sync::new(self.config, &id, self.now, rng);
+        let mut sync = self.cell.into_iter().fold(sync, Sync::in_cell);
         for bytes in &disk {
             sync.recover(&Record::decode(bytes).unwrap());
         }
