@@ -213,6 +213,8 @@ class BackupCounts(TypedDict):
 
 class BackupSummary(TypedDict):
     """The origin and the contents of a backup."""
+    #: The name of the cell, if the cluster is one.
+    cell: NotRequired[str | None]
     #: The name of the cluster.
     cluster: str
     #: The number of records of each kind.

@@ -220,6 +220,8 @@ export interface BackupCounts {
 
 /** The origin and the contents of a backup. */
 export interface BackupSummary {
+  /** The name of the cell, if the cluster is one. */
+  cell?: string | null;
   /** The name of the cluster. */
   cluster: string;
   /** The number of records of each kind. */

@@ -11,7 +11,10 @@ use purlin::{
         selection::{Selection, matches},
     },
 };
-use purlin_api::review;
+use purlin_api::{
+    cells::{self, CellsReport},
+    review,
+};
 use purlin_client::Request;
 use purlin_command::{Client, CommandResult, Failure, Global, Output, progress::progress_bar};
 use purlin_server::{
@@ -34,6 +37,7 @@ const STEP_WITHIN: Duration = Duration::from_secs(90);
 /// The number of failed records that are listed with their reason.
 const FAILURES_SHOWN: usize = 100;
 const PROGRAMS: &str = "programs";
+const CELL_PARTS: [&str; 2] = ["cells/_exports", "cells/_crdts"];
 
 /// A verified file, and what is restored of it.
 struct Plan {
@@ -59,6 +63,7 @@ pub(crate) async fn restore(
     if args.check {
         return check(&plan, output);
     }
+    plan.check_cell(&Client::new(global)?).await?;
     let origin = origin_client(global, args, &plan.backup.summary).await?;
     let (node, begun) =
         on_node_with_all_data(&Client::new(global)?, async |node| plan.begin(node, args).await)
@@ -189,6 +194,27 @@ impl Plan {
         let has_programs =
             targets.has(PROGRAMS) && !args.skip_programs && backup.all_counts.programs > 0;
         Ok(Self { path, input, edit, backup, targets, has_programs })
+    }
+
+    /// Refuses the backup of another cell of the federation. Its exports would send this cell's data to other receivers.
+    async fn check_cell(&self, client: &Client) -> CommandResult {
+        let has_exports = CELL_PARTS.iter().any(|part| self.targets.has(part));
+        let Some(own) = self.backup.summary.cell.as_ref().filter(|_| has_exports) else {
+            return Ok(());
+        };
+        // The restore of those parts reports why there is no status.
+        let Ok(CellsReport { cell, cells, .. }) = client.call(cells::GetStatus::new(), ()).await
+        else {
+            return Ok(());
+        };
+        if cell == *own || cells.iter().all(|it| it.name != *own) {
+            return Ok(());
+        }
+        Err(Failure::NotDone(format!(
+            "{} is a backup of the cell {own}, and this is the cell {cell}: restore it through a node of {own}, or pass --skip {}",
+            self.path,
+            CELL_PARTS.join(",")
+        )))
     }
 
     /// Identifies the backup and the selected parts, so that the same command continues an interrupted restore.

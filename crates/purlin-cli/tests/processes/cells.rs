@@ -66,6 +66,8 @@ fn a_backup_brings_tenants_global_keys_and_counters_into_a_new_federation() {
     drop(up);
 
     let _up = start(&new, 3, 1);
+    let refusal = new.expect_exit(1, &format!("--cluster us restore {}", file.display()));
+    assert!(refusal.contains("of the cell eu, and this is the cell us"), "{refusal}");
     new.expect_exit(0, &format!("restore {}", file.display()));
     assert_eq!(new.expect_exit(0, "--cluster us cells get acme/plan"), "gold");
     assert_eq!(new.expect_exit(0, "--cluster us cells get owner --global"), "acme");

@@ -111,6 +111,7 @@ impl Snapshot {
         groups.retain(|name| !is_in_a_part(node.host(), name) && !is_read(name));
         let summary = BackupSummary {
             cluster: node.config().cluster.name.to_string(),
+            cell: node.host().settings().text("cells.name"),
             node: node.id().name.to_string(),
             taken_at_ms,
             omitted_groups: groups.into_iter().collect(),

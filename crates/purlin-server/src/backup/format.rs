@@ -28,6 +28,9 @@ pub(crate) const BATCH_BYTES_MAX: usize = 1 << 30;
 pub struct BackupSummary {
     /// The name of the cluster.
     pub cluster: String,
+    /// The name of the cell, if the cluster is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cell: Option<String>,
     /// The node that took the backup.
     pub node: String,
     /// When the backup was taken, in Unix milliseconds.
