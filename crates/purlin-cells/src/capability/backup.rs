@@ -8,7 +8,11 @@ mod export;
 mod tenant;
 mod values;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use minicbor::{Decode, Encode, bytes::ByteVec};
@@ -20,6 +24,7 @@ use purlin_host::{
     restoring,
 };
 use purlin_replica::{ExportedEntry, replica::bridge};
+use tokio::time::Instant;
 
 use self::{
     export::Exporter,
@@ -29,7 +34,10 @@ use crate::{
     CellError, Cells, Export, Store,
     export::Kind,
     gateway::restores::KNOWN_WITHIN,
-    state::{directory::Closed, keys::Record},
+    state::{
+        directory::{Closed, RAISE_KEY, RAISED_MIN},
+        keys::Record,
+    },
     wire::{self, Inventory, Request},
 };
 
@@ -70,6 +78,7 @@ pub(super) struct Part {
     restoring: Mutex<BTreeMap<String, Plan>>,
     /// When the restore began for which [`Part::close_federation`] has run.
     closed_for: Mutex<Option<u64>>,
+    has_raised: AtomicBool,
 }
 
 pub(crate) fn part_of(tenant: &str) -> String {
@@ -122,6 +131,7 @@ impl Part {
             cells: cells.within(WITHIN),
             restoring: Mutex::default(),
             closed_for: Mutex::default(),
+            has_raised: AtomicBool::new(false),
         }
     }
 
@@ -133,8 +143,16 @@ impl Part {
         restore: Option<&restoring::Record>,
     ) -> Result<(), CellError> {
         Box::pin(self.close_federation(federation, restore)).await?;
+        // Programs of release 0.1.2 rely on the numbers after the restore of its backups.
+        if matches!(piece, Piece::Tenant(.., Some(_)) | Piece::Keys(None, _, Some(_))) {
+            Box::pin(self.raise_numbers(federation)).await?;
+        }
         match piece {
-            Piece::Export(export) => self.cells.export(export).await,
+            Piece::Export(mut export) => {
+                // The restores of all cells need to hand tenants over.
+                export.is_paused &= export.kind != Kind::Tenants;
+                self.cells.export(export).await
+            }
             Piece::Tenant(tenant, standbys, has_end, age) => {
                 let end = if has_end.is_some() {
                     End::Page
@@ -172,6 +190,25 @@ impl Part {
             }
             Piece::Keys(None, ..) | Piece::Values(_) => Ok(()),
         }
+    }
+
+    /// Makes the epochs and versions of a new federation differ from those that the lost one has issued after the backup.
+    async fn raise_numbers(&self, federation: u64) -> Result<(), CellError> {
+        if self.has_raised.load(Ordering::Relaxed) || !self.is_new(federation).await? {
+            return Ok(());
+        }
+        let (global, until) = (self.cells.global(), Instant::now() + WITHIN);
+        while global.put(RAISE_KEY, "").await? < RAISED_MIN {
+            if Instant::now() >= until {
+                return Err(CellError::Invalid(
+                    "a voter of the global group is down or runs release 0.1.2: start or upgrade it".to_owned(),
+                ));
+            }
+            tokio::time::sleep(KNOWN_WITHIN / 8).await;
+        }
+        global.delete(RAISE_KEY, None).await?;
+        self.has_raised.store(true, Ordering::Relaxed);
+        Ok(())
     }
 
     async fn restore_crdts(&self, federation: u64, page: &[u8]) -> Result<(), CellError> {

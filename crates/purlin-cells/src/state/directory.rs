@@ -9,11 +9,11 @@ use purlin_consensus::{
     machine::QueryReply,
     snapshot::{SnapshotError, SnapshotReader, SnapshotWriter},
 };
-use purlin_core::invariants::Violations;
+use purlin_core::{WallTime, invariants::Violations};
 
 use super::{
     CELLS_MAX, Epoch, TENANTS_MAX,
-    keys::{Keys, Read, Record, Write},
+    keys::{Keys, POSITION_BITS, Read, Record, Write},
 };
 use crate::CellError;
 
@@ -23,6 +23,11 @@ const STARTS_MAX: usize = 64;
 const PAGE_HOMES: usize = 256;
 /// The most closed parts that a gateway learns. A restore closes one tenant at a time, and keeps those that fail.
 const CLOSED_MAX: usize = 1_000;
+
+/// A restore writes this global key. It upgrades the machine, and in version 2 the write calls [`Directory::raise`].
+pub(crate) const RAISE_KEY: &str = "purlin/restored/numbers";
+/// Epochs and the versions of global keys exceed this after that call. The version of a tenant's key has only the bits below it.
+pub(crate) const RAISED_MIN: u64 = 1 << (u64::BITS - POSITION_BITS);
 
 /// A part of a backup that a cell has begun to load. It is the global key [`Closed::key`], with an empty value.
 #[derive(Debug, Clone, Encode, Decode)]
@@ -269,6 +274,17 @@ impl Directory {
         Ok(self.version)
     }
 
+    /// Lets the epochs of new tenants and the versions of global keys continue from the time, once.
+    fn raise(&mut self, now: WallTime) {
+        if self.keys.head < RAISED_MIN || self.epoch_floor.0 < RAISED_MIN {
+            // The low bits differ from those of a federation that was never restored. All numbers stay below 2⁵³.
+            let (period, within) = (now.as_millis() / 8_000, now.as_millis() % 8_000);
+            let floor = (period + 1) * RAISED_MIN + 1_024 + within / 2;
+            self.epoch_floor = self.epoch_floor.max(Epoch(floor));
+            self.keys.head = self.keys.head.max(floor);
+        }
+    }
+
     fn register(&mut self, name: String, record: CellRecord) -> Result<(), CellError> {
         match self.cells.get(&name) {
             Some(known) if known.id != record.id => return Err(name_taken(&name)),
@@ -454,7 +470,7 @@ fn change_home(
 
 impl Machine for Directory {
     const NAME: &'static str = "cells-directory";
-    const VERSION: u32 = 1;
+    const VERSION: u32 = 2;
     const COMPARES_STATE: bool = true;
     const STRICT_COMMANDS: bool = false;
     type Command = Command;
@@ -464,7 +480,14 @@ impl Machine for Directory {
         if let (0, Command::Register(_, cell)) = (self.federation, &command) {
             self.federation = (cell.id ^ meta.wall.as_millis()).max(1);
         }
+        if meta.version >= 2 && matches!(&command, Command::Write(it) if it.key == RAISE_KEY) {
+            self.raise(meta.wall);
+        }
         self.run(command)
+    }
+
+    fn wants_upgrade(&self) -> bool {
+        !self.keys.read(&Read::Key(RAISE_KEY.to_owned())).records.is_empty()
     }
 
     fn query(&self, query: &[u8]) -> Option<QueryReply> {

@@ -23,7 +23,7 @@ pub(super) const TOMBSTONES_MAX: usize = 10_000;
 /// The approximate size of a reply with records.
 pub(crate) const PAGE_BYTES: usize = 256 << 10;
 /// A version has the epoch above these bits, because a failover uses the lost positions again.
-const POSITION_BITS: u32 = 40;
+pub(super) const POSITION_BITS: u32 = 40;
 
 /// The last change of a key.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

@@ -682,3 +682,51 @@ fn a_backup_does_not_take_the_empty_state_of_a_voter_for_the_global_keys() {
     let error = back_up_cell(&mut world, "a1").unwrap_err().to_string();
     assert!(error.contains("has a new disk"), "{error}");
 }
+
+#[test]
+fn no_epoch_or_version_repeats_in_a_new_federation() {
+    let write = |world: &mut World| {
+        on(world, "a1", async |node| {
+            let (cells, mut versions) = (node.cells(), Vec::new());
+            for store in [cells.tenant("t"), cells.global()] {
+                versions.push(store.put("k", "").await?);
+            }
+            Ok((cells.settled("t").await?.epoch, versions))
+        })
+    };
+    let mut old = federation(&["a1"]);
+    on(&mut old, "a1", async |node| node.cells().place("t", Some("a"), None).await);
+    write(&mut old);
+    let pages = old.on("a1", async |node| pages_of(&node, "cells").await).unwrap();
+    let mut issued = Vec::from_iter((0..20).map(|_| write(&mut old)));
+    drop(old);
+    for seed in [2, 3] {
+        let mut world = federation_of_seed(seed);
+        restore_on(&mut world, "a1", &pages).unwrap();
+        let (epoch, versions) = write(&mut world);
+        for (earlier, others) in &issued {
+            assert!(epoch > *earlier && versions.iter().all(|it| !others.contains(it)));
+        }
+        assert!(versions.iter().chain([&epoch]).all(|it| *it < 1 << 53));
+        on(&mut world, "a1", async |node| node.cells().place("t", Some("b"), None).await);
+        wait(&mut world, secs(10));
+        let (next, later) = write(&mut world);
+        assert!(next == epoch + 1 && later[0] > versions[0]);
+        issued.extend([(epoch, versions), (next, later)]);
+    }
+}
+
+#[test]
+fn a_restore_does_not_pause_the_export_of_tenants() {
+    let mut old = federation(&["a1"]);
+    on(&mut old, "b1", async |node| node.cells().place("t", Some("b"), Some(&["a".into()])).await);
+    on(&mut old, "b1", async |node| node.cells().tenant("t").put("k", "").await);
+    wait(&mut old, secs(5));
+    on(&mut old, "b1", async |node| node.cells().pause(Some(&Export::tenants()), true).await);
+    let backups = ["a1", "b1"]
+        .map(|it| (it, old.on(it, async |node| pages_of(&node, "cells").await).unwrap()));
+    drop(old);
+    let mut world = new_federation();
+    backups.iter().for_each(|(host, pages)| restore_on(&mut world, host, pages).unwrap());
+    assert_eq!(on(&mut world, "a1", async |node| node.cells().settled("t").await).cell, "b");
+}

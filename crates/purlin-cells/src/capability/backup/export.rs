@@ -144,7 +144,11 @@ async fn read_keys(
     } else if batch.after != cursor.position {
         return Err(CellError::unavailable("too many keys were deleted during the backup"));
     }
-    let is_of_restore = |key: &str| key.starts_with(RESTORED) || key.starts_with(Closed::PREFIX);
+    let is_of_restore = |key: &str| {
+        key.starts_with(RESTORED)
+            || key.starts_with(Closed::PREFIX)
+            || key == crate::state::directory::RAISE_KEY
+    };
     batch.records.retain(|it| tenant.is_some() || !is_of_restore(&it.key));
     let rest = (!batch.is_last).then(|| Step::Keys(tenant.clone(), batch.next));
     let is_last = tenant.is_none().then_some(batch.is_last);
