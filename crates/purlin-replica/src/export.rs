@@ -48,6 +48,8 @@ enum Item {
     EnableWins,
     DisableWins(bool),
     Nested(Path, Bytes),
+    /// The whole entry with its dots, in postcard. An import ignores it.
+    Original(Bytes),
 }
 
 impl ReplicaSet {
@@ -76,25 +78,56 @@ impl ReplicaSet {
             return Ok(false);
         }
         entry.items.iter().try_for_each(Item::check)?;
-        let at = self.stamp(Bytes::new(), None)?.at;
+        // A clock that fails must do so before the removal.
+        self.stamp(Bytes::new(), None)?;
         // A register replaces another in one write, so readers never find the key missing.
         if !matches!(entry.items[..], [Item::Register(..)])
             || self.kinds(&entry.key) != [Kind::Register]
         {
             self.remove(entry.key.clone())?;
         }
+        self.add_items(entry).map(|()| true)
+    }
+
+    /// Writes the entry's items beside the present ones.
+    pub(crate) fn add_items(&self, entry: &ExportedEntry) -> Result<(), StateError> {
+        let at = self.stamp(Bytes::new(), None)?.at;
         for (number, item) in entry.items.iter().flat_map(|it| (0..).zip(it.pieces())) {
             self.write(entry.key.clone(), |store, slot| {
                 item.clone().write(store, slot, (at, number))
             })?;
         }
-        Ok(true)
+        Ok(())
     }
 }
 
 impl ExportedEntry {
     pub(crate) fn of((slot, cell): (Slot, Cell)) -> Self {
         Self { key: Bytes::copy_from_slice(slot.key()), items: items_of(&cell) }
+    }
+
+    pub(crate) fn with_dots(mut self, cell: &Cell) -> Self {
+        let encoded = postcard::to_stdvec(cell).expect("every sequence in a cell has a length");
+        self.items.push(Item::Original(encoded.into()));
+        self
+    }
+
+    pub(crate) fn original(&self) -> Option<Cell> {
+        let Item::Original(encoded) = self.items.last()? else { return None };
+        postcard::from_bytes(encoded).ok()
+    }
+
+    /// Returns an encoding that is equal for equal values.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn comparable(&self) -> Option<Vec<u8>> {
+        let mut items =
+            Vec::from_iter(self.items.iter().filter(|it| !matches!(it, Item::Original(_))));
+        // The order of a multi-value register depends on its dots.
+        items.sort_by_key(|it| {
+            if let Item::MultiValue(value) = it { Some(value.clone()) } else { None }
+        });
+        postcard::to_stdvec(&(&self.key, items)).ok()
     }
 
     /// Whether an import certainly leaves an equal entry: its value neither expires nor is empty.
@@ -108,14 +141,6 @@ impl ExportedEntry {
             Item::GrowCounter(count) => *count != 0,
             _ => true,
         }) && !self.items.is_empty()
-    }
-
-    /// Sorts the values of a multi-value register, whose order depends on their dots.
-    #[doc(hidden)]
-    pub fn sort(&mut self) {
-        self.items.sort_by_key(|it| {
-            if let Item::MultiValue(value) = it { Some(value.clone()) } else { None }
-        });
     }
 
     /// Whether the imports of two nodes would add up.
@@ -227,7 +252,7 @@ impl Item {
                 check_total(total.unsigned_abs())
             }
             Self::GrowCounter(total) => check_total(*total),
-            Self::Text(_) | Self::EnableWins | Self::DisableWins(_) => Ok(()),
+            Self::Text(_) | Self::EnableWins | Self::DisableWins(_) | Self::Original(_) => Ok(()),
         }
     }
 
@@ -246,6 +271,7 @@ impl Item {
         }
         Ok(Some(match self {
             Self::Text(text) => return store.restore_text(&slot, text),
+            Self::Original(_) => return Ok(None),
             Self::Register(value, expires) => {
                 mutate!(register, |values, dot| assign(
                     values,

@@ -1,5 +1,7 @@
 //! A cluster's feature flags, stored in a replica set and evaluated locally.
 
+mod backup;
+
 use std::{collections::HashMap, sync::Arc};
 
 use bytes::Bytes;
@@ -222,6 +224,7 @@ impl Flags {
         let mut entries: Vec<AuditEntry> =
             cell.fields().filter_map(|(_, it)| serde_json::from_slice(&it.value).ok()).collect();
         entries.reverse();
+        entries.truncate(AUDIT_MAX);
         entries
     }
 

@@ -12,6 +12,7 @@ mod contents;
 pub(crate) mod crdts;
 mod cut;
 pub(crate) mod export;
+mod flags;
 mod format;
 pub(crate) mod import;
 #[cfg(feature = "work")]

@@ -118,10 +118,9 @@ pub fn read_page(page: Page, edit: &Edit, contents: &mut Contents) -> Result<Opt
 }
 
 fn list_crdts(entries: impl Iterator<Item = ExportedEntry>, tally: &mut Tally) {
-    for mut entry in entries {
-        entry.sort();
+    for entry in entries {
         tally.count("`cells/` value", 1);
-        tally.list(postcard::to_stdvec(&entry).ok(), entry.lasts());
+        tally.list(entry.comparable(), entry.lasts());
     }
 }
 
@@ -315,7 +314,9 @@ impl Part {
 
     async fn is_new(&self, federation: u64) -> Result<bool, CellError> {
         match self.cells.request::<Inventory>(Request::Inventory).await?.federation {
-            0 => Err(CellError::unavailable("this cell has not joined its federation yet")),
+            0 => Err(CellError::unavailable(
+                "this cell has not joined its federation yet: if it replaces a lost one, run `purlin cells forget` in another cell",
+            )),
             current => Ok(current != federation),
         }
     }

@@ -75,7 +75,9 @@ fn differences(
     let mut found = Differences::default();
     for &part in parts {
         let (saved, kind) = (&backup.contents.0[part], kind_of(part));
-        let is_merged = merged.iter().any(|it| it == kind);
+        // Other cells can change the flags as soon as the exports are restored.
+        let is_merged = merged.iter().any(|it| it == kind)
+            || (kind == "flags" && backup.summary.cell.is_some());
         if part.contains('/') && kind != "cells" && !is_exact(backup, part) {
             continue;
         }

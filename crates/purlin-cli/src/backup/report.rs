@@ -94,7 +94,8 @@ pub(super) fn lines(headline: &str, backup: &Backup) -> Vec<String> {
             .iter()
             .map(|(part, why)| format!("PARTIAL: the backup lacks {part}: {why}")),
     );
-    lines.push(format!("no backup includes: {NEVER_INCLUDED}"));
+    let of_cell = if summary.cell.is_some() { ", the lists of `purlin cells lost`" } else { "" };
+    lines.push(format!("no backup includes: {NEVER_INCLUDED}{of_cell}"));
     lines
 }
 

@@ -127,3 +127,47 @@ fn a_removed_gateway_that_returns_with_a_new_disk_gets_the_tenants_of_its_cell_a
     let _node = user.spawn(&format!("node --data {}", dir.join("eu/n3").display()));
     user.wait_for_output("--cluster eu --node n3 raft members purlin.cells", "n3");
 }
+
+#[test]
+fn a_restore_undoes_no_later_change_of_an_exported_flag() {
+    let (old, new) = (Sandbox::new(), Sandbox::new());
+    let (up, files) =
+        (start(&old, 3, 1), ["eu", "us"].map(|it| old.path(it).display().to_string()));
+    let is_on = |user: &Sandbox, cell: &str, flag: &str| {
+        let output = user.run(&["--output", "json", "--cluster", cell, "flag", "eval", flag]);
+        String::from_utf8_lossy(&output.stdout).replace(' ', "").contains("\"on\":true")
+    };
+    let until = |user: &Sandbox, cell: &str, flag: &str, on: bool| {
+        wait_until(flag, TIMEOUT, || (is_on(user, cell, flag) == on).then_some(()));
+    };
+    for line in ["cells export flags:web", "--cluster us cells export flags:web"] {
+        old.expect_exit(0, line);
+    }
+    for flag in ["local", "web-off", "web-killed"] {
+        old.expect_exit(0, &format!("flag on {flag}"));
+    }
+    old.expect_exit(0, &format!("backup {}", files[0]));
+    until(&old, "us", "web-killed", true);
+    for line in
+        ["flag off local", "--cluster us flag off web-off", "--cluster us flag kill web-killed"]
+    {
+        old.expect_exit(0, line);
+    }
+    old.expect_exit(0, &format!("--cluster us backup {}", files[1]));
+    let check = |user: &Sandbox| {
+        user.expect_exit(0, &format!("restore {} --overwrite", files[0]));
+        // This flag follows the restored ones to the other cell.
+        user.expect_exit(0, "flag on web-z");
+        until(user, "us", "web-z", true);
+        for flag in ["web-off", "web-killed"] {
+            until(user, "eu", flag, false);
+            assert!(!is_on(user, "us", flag), "{flag}");
+        }
+        assert!(is_on(user, "eu", "local"));
+    };
+    check(&old);
+    drop(up);
+    let _up = start(&new, 3, 1);
+    new.expect_exit(0, &format!("--cluster us restore {}", files[1]));
+    check(&new);
+}

@@ -18,6 +18,7 @@ use purlin_crdt::{CausalContext, DotLookup as _, DotStore as _, Dots, store::dot
 use serde::{Deserialize, Serialize};
 use tokio::sync::broadcast::{self, error::TryRecvError};
 
+pub(crate) use self::saved::join_entry;
 #[doc(hidden)]
 pub use self::saved::{join_saved, rejoin_saved, save, saved_values};
 use crate::{Cell, Change, Origin, ReplicaSet, digest::digest, slot::Slot};

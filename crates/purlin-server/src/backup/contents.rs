@@ -81,7 +81,7 @@ pub(super) fn read(record: Record, edit: &Edit, contents: &mut Contents) -> Opti
         Record::Crdt(entry) | Record::Flag(entry) => {
             let part = if matches!(record, Record::Crdt(_)) { CRDTS } else { FLAGS };
             tally(part)?;
-            contents.of(part).list(postcard::to_stdvec(entry).ok(), entry.lasts());
+            contents.of(part).list(entry.comparable(), entry.lasts());
         }
         Record::Program { .. } => tally(PROGRAMS)?,
         #[cfg_attr(not(feature = "work"), expect(unused, reason = "it cannot be decoded"))]

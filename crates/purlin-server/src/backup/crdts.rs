@@ -1,4 +1,4 @@
-//! Restores CRDTs and flags.
+//! Restores CRDTs.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -45,7 +45,7 @@ pub(super) async fn write(
     let (set, me, restoring) = (node.crdt(), &node.id().name, node.host().restoring());
     let counter = entries.iter().find(|it| it.has_counter());
     let Some((counter, record)) = counter.zip(restoring.unfinished()) else {
-        return import(node, set, entries, replace, report).await;
+        return import(ReplicaSet::import, node, set, entries, replace, report).await;
     };
     let is_down = |name: &NodeName| {
         node.cluster()
@@ -62,7 +62,7 @@ pub(super) async fn write(
     }
     wait_for_replicas(node).await?;
     state::record(node, Record { importer: Some(me.to_string()), ..record }).await?;
-    import(node, set, entries, replace, report).await?;
+    import(ReplicaSet::import, node, set, entries, replace, report).await?;
     let is_replicated =
         set.status().lag.iter().all(|lag| lag.writes == 0 || is_down(&lag.node.name));
     match restoring.unfinished().filter(|_| is_replicated) {
@@ -71,8 +71,9 @@ pub(super) async fn write(
     }
 }
 
-/// Imports `entries` and waits until they are on disk. Adds those that it skips to `report`.
+/// Imports `entries` with `write`, and waits until they are on disk. Adds those that it skips to `report`.
 pub(super) async fn import(
+    write: impl Fn(&ReplicaSet, &ExportedEntry) -> Result<bool, StateError> + Send + 'static,
     node: &Node,
     set: &ReplicaSet,
     entries: Vec<ExportedEntry>,
@@ -86,7 +87,7 @@ pub(super) async fn import(
     let import = compute(node, move || {
         restoring::exempt_now(|| {
             remove_other_entries(&target, &entries, replace)?;
-            Ok(entries.into_iter().map(|entry| (target.import(&entry), entry.key)).collect())
+            Ok(entries.into_iter().map(|entry| (write(&target, &entry), entry.key)).collect())
         })
     });
     let imported: Result<Vec<_>, StateError> = import.await;

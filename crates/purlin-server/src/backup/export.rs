@@ -129,11 +129,9 @@ impl Snapshot {
             jobs.into_iter().for_each(|record| snapshot.push(record));
             let crdts =
                 has(CRDTS).then(|| node.crdt().export()).into_iter().flatten().map(Record::Crdt);
-            let flags = flags(&node)
-                .filter(|_| has(FLAGS))
-                .into_iter()
-                .flat_map(ReplicaSet::export)
-                .map(Record::Flag);
+            // Only a command of release 0.1.3 or later accepts a partial backup, and reads flags with dots.
+            let flags = has(FLAGS).then(|| super::flags::export(&node, source.may_be_partial));
+            let flags = flags.into_iter().flatten().map(Record::Flag);
             crdts.chain(flags).for_each(|record| snapshot.push(record));
             #[cfg(feature = "programs")]
             if has(super::contents::PROGRAMS) {

@@ -225,8 +225,7 @@ pub(crate) async fn write(
     super::keys::write(host.node(), puts, sequences).await?;
     crdts::write(host.node(), crdts, replace, &mut report).await?;
     #[cfg(feature = "flags")]
-    crdts::import(host.node(), host.node().flags().set(), flags, Replace::None, &mut report)
-        .await?;
+    super::flags::import(host.node(), flags, &mut report).await?;
     for (name, page) in parts {
         // A page may depend on the earlier ones of its capability.
         if report.failed.contains_key(&format!("capability {name}")) {

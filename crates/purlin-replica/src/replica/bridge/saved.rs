@@ -138,6 +138,11 @@ pub fn rejoin_saved(set: &ReplicaSet, page: &[u8], exported: &[&str]) -> Result<
     add(&receiver, returning)
 }
 
+/// Joins one entry with its original dots.
+pub(crate) fn join_entry(set: &ReplicaSet, slot: Slot, cell: Cell) -> Result<(), String> {
+    add(&receiver(set), [(slot, cell)].into_iter())
+}
+
 /// The authors are gone, so the senders of `set` must pass its changes on, unlike foreign ones.
 fn receiver(set: &ReplicaSet) -> Receiver {
     let name = NodeName::parse("backup").expect("it is a valid name");
