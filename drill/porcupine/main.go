@@ -43,7 +43,7 @@ func holding(value *string) register {
 }
 
 // step returns whether the operation can happen in the state, and the state after it.
-func step(state, input, _ interface{}) (bool, interface{}) {
+func step(state, input, _ any) (bool, any) {
 	operation := input.(record)
 	switch operation.Op {
 	case "read":
@@ -70,13 +70,13 @@ var writes = map[string]bool{
 const fields = " client op key value outcome start_ns end_ns node expected succeeded revision lock token held_until_ns error "
 
 // fieldsOf returns the fields of a record, which must be known and occur once.
-func fieldsOf(text []byte) (map[string]interface{}, error) {
-	present := map[string]interface{}{}
+func fieldsOf(text []byte) (map[string]any, error) {
+	present := map[string]any{}
 	if err := json.Unmarshal(text, &present); err != nil {
 		return nil, err
 	}
 	decoder, seen := json.NewDecoder(bytes.NewReader(text)), map[string]bool{}
-	for _, err := decoder.Token(); err == nil && decoder.More(); err = decoder.Decode(new(interface{})) {
+	for _, err := decoder.Token(); err == nil && decoder.More(); err = decoder.Decode(new(any)) {
 		token, _ := decoder.Token()
 		name, _ := token.(string)
 		if seen[name] || strings.Contains(name, " ") || !strings.Contains(fields, " "+name+" ") {
@@ -152,7 +152,7 @@ func read(path string) (map[string][]porcupine.Operation, error) {
 	return keys, nil
 }
 
-func fail(why interface{}) {
+func fail(why any) {
 	fmt.Fprintln(os.Stderr, why)
 	os.Exit(2)
 }
@@ -170,7 +170,7 @@ func main() {
 		names = append(names, name)
 	}
 	sort.Strings(names)
-	model := porcupine.Model{Init: func() interface{} { return register{} }, Step: step}
+	model := porcupine.Model{Init: func() any { return register{} }, Step: step}
 	var undecided []string
 	for _, name := range names {
 		switch porcupine.CheckOperationsTimeout(model, keys[name], within) {

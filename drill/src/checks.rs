@@ -252,7 +252,7 @@ fn of_sagas(record: &Record, orders: &BTreeSet<u64>, report: &Report, found: &mu
         found.add(Violation::JobWithoutEffect, &earlier_what, earlier.into_iter());
         found.add(Violation::EffectWithoutEvent, what, stored.difference(orders));
     }
-    let miscounted = Some((counted, reserved.len())).filter(|_| *counted != reserved.len() as u64);
+    let miscounted = (*counted != reserved.len() as u64).then_some((counted, reserved.len()));
     found.add(Violation::CountedTwice, "the stock's count and the rows", miscounted.into_iter());
 }
 

@@ -1,15 +1,13 @@
 //! The lints of formats, doc comments, scripts and the Rust baselines of the benchmarks. Clippy lints
 //! the workspace in the test build.
 
-use std::path::Path;
+use std::path::PathBuf;
 use std::process::Command;
 
 use crate::checkout::{Checkout, Failure, capture, run as execute};
 use crate::docs::files_below;
-use crate::packages;
+use crate::{packages, tools};
 
-/// The packages of conda-forge. A new version may add lints, so update them by hand.
-pub(crate) const SCRIPT_LINTERS: &str = "biome=2.4.10 ruff=0.16.9";
 const SCRIPT_FOLDERS: [&str; 4] = ["bench", "clients", "crates", "examples"];
 
 /// Checks the format of the workspace.
@@ -28,11 +26,12 @@ pub(crate) fn rustdoc(checkout: &Checkout) -> Result<(), Failure> {
     execute(command.args(["--doc", "--no-fail-fast"]))
 }
 
-/// Lints JavaScript, TypeScript and Python with the linters in the folder `programs`, and lints and tests
+/// Lints JavaScript, TypeScript and Python with the linters in the folders `programs`, and lints and tests
 /// the Go program.
-pub(crate) fn scripts(checkout: &Checkout, programs: &Path) -> Result<(), Failure> {
+pub(crate) fn scripts(checkout: &Checkout, programs: &[PathBuf]) -> Result<(), Failure> {
     let lint = |program: &str, arguments: &str, extensions: &[&str]| {
-        let mut command = Command::new(programs.join(program));
+        let mut command = Command::new(program);
+        command.env("PATH", tools::path_with(programs)?);
         command.current_dir(&checkout.root).args(arguments.split(' '));
         for extension in extensions {
             for folder in SCRIPT_FOLDERS {

@@ -5,6 +5,7 @@
 
 use std::env;
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::process::Command;
 
 use crate::checkout::{Checkout, Failure, capture};
@@ -20,6 +21,8 @@ struct Need {
     debian: &'static [Package],
     /// Packages of conda-forge with their versions, for programs that Debian lacks.
     conda: &'static [&'static str],
+    /// Installs other programs, and returns their folders. They hide older programs of the same names.
+    tools: fn(&Checkout) -> Result<Vec<PathBuf>, Failure>,
     /// Checks that the installed programs work on this machine.
     probe: fn() -> Result<(), Failure>,
 }
@@ -33,7 +36,7 @@ impl Need {
 }
 
 const fn need(checks: &'static str, variable: &'static str, debian: &'static [Package]) -> Need {
-    Need { checks, variable, debian, conda: &[], probe: || Ok(()) }
+    Need { checks, variable, debian, conda: &[], tools: |_| Ok(Vec::new()), probe: || Ok(()) }
 }
 
 const NEEDS: &[Need] = &[
@@ -93,20 +96,8 @@ const NEEDS: &[Need] = &[
         &[Package { program: "promtool", package: "prometheus" }],
     ),
     Need {
-        probe: || {
-            let check = "import sys; sys.version_info >= (3, 11) or sys.exit('needs Python 3.11')";
-            capture(Command::new("python3").args(["-c", check])).map(drop)
-        },
-        ..need(
-            "the Python and TypeScript clients",
-            "PURLIN_CLIENT_TOOLS_REQUIRED",
-            &[
-                Package { program: "python3", package: "python3" },
-                Package { program: "mypy", package: "mypy" },
-                Package { program: "node", package: "nodejs" },
-                Package { program: "tsc", package: "node-typescript" },
-            ],
-        )
+        tools: tools::for_scripts,
+        ..need("the Python and TypeScript clients", "PURLIN_CLIENT_TOOLS_REQUIRED", &[])
     },
 ];
 
@@ -137,6 +128,7 @@ pub(crate) fn install(checkout: &Checkout, unchanged: &[&str]) -> Installed {
             for package in need.conda {
                 path.push(tools::from_conda(checkout, package)?);
             }
+            path.splice(..0, (need.tools)(checkout)?);
             (need.probe)()
         });
         match result {

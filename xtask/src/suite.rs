@@ -369,7 +369,7 @@ fn clippy(_: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
 }
 
 fn scripts(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
-    match tools::from_conda(checkout, lints::SCRIPT_LINTERS) {
+    match tools::for_scripts(checkout) {
         Ok(programs) => lints::scripts(checkout, &programs),
         Err(Failure(why)) => {
             suite.skip("scripts", &why);

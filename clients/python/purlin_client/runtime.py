@@ -14,10 +14,9 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from http.client import HTTPConnection, HTTPException, HTTPResponse, IncompleteRead
-from typing import Any, Generic, Literal, Self, TypeVar
+from typing import Any, Literal, Self
 from urllib.parse import quote, urlencode, urlsplit
 
-T = TypeVar("T")
 Resumes = Literal["any_node", "same_node", "never"]
 
 _RESPONSE_BYTES_MAX = 256 << 20
@@ -108,7 +107,7 @@ class Value:
 
 
 @dataclasses.dataclass(frozen=True)
-class Event(Generic[T]):
+class Event[T]:
     """A change or message of a stream."""
 
     kind: str
@@ -434,7 +433,7 @@ class Group:
         self._client = client
 
 
-class Stream(Generic[T]):
+class Stream[T]:
     """An iterator of events that reconnects and resumes. Close it, or use it in a `with` statement.
 
     It is connected when it is returned, so it receives all later changes. It stops when the node has

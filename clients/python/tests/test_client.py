@@ -11,12 +11,10 @@ import tempfile
 import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
 from unittest import mock
 
 from purlin_client import Client, Event, Gap, NotDone, OutcomeUnknown, Request, Stream
 
-T = TypeVar("T")
 URL, CA_FILE = os.environ["PURLIN_NODE"], os.environ["PURLIN_CA_FILE"]
 ODD_NAMES = ["a/b/../c", "..", "50% + 1?x=#", "grün 日本", "a%2Fb"]
 NOT_UTF8 = b"\xff\x00\n"
@@ -26,7 +24,7 @@ CUT_OFF = 'id: 7\ndata: 1\n\nevent: end\ndata: {"reason": "cut_off"}\n\n'
 WAIT = {"wait_ms": 3_600_000}
 
 
-def data(stream: Stream[T]) -> T:
+def data[T](stream: Stream[T]) -> T:
     event = next(stream)
     assert isinstance(event, Event), event
     return event.data

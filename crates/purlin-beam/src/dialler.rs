@@ -140,7 +140,7 @@ impl Node {
 /// Dials the known nodes, and asks the connected ones for more. `purlin_nodes` are never dialled.
 pub(crate) async fn maintain(node: Arc<Node>, purlin_nodes: impl Fn() -> BTreeSet<String>) {
     let mut asked: Vec<(Arc<Peer>, tokio::task::AbortHandle)> = Vec::new();
-    for round in 0_usize.. {
+    for round in 0..usize::MAX {
         let (peers, own) = (node.peers(), purlin_nodes());
         let due: Vec<_> = {
             let mut known = node.known.lock();

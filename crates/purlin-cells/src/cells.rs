@@ -17,6 +17,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt as _, future::BoxFuture};
 use minicbor::{Decode, bytes::ByteVec};
 use purlin_cluster::MembersRpc;
+use purlin_core::postcard;
 use purlin_core::{NodeName, Outcome, backoff::Backoff};
 use purlin_host::Alarm;
 use purlin_net::{Method, Rejection};
@@ -347,7 +348,7 @@ impl Inner {
 fn encode_body(value: &impl Serialize) -> Result<Vec<u8>, CellError> {
     let body = match portable::with_names(value) {
         Ok(body) if body.len() <= BODY_BYTES_MAX => body,
-        _ => postcard::to_stdvec(value).map_err(|error| CellError::Invalid(error.to_string()))?,
+        _ => postcard::to_vec(value).map_err(|error| CellError::Invalid(error.to_string()))?,
     };
     CellError::check_size("the message's size", body.len(), BODY_BYTES_MAX).map(|()| body)
 }

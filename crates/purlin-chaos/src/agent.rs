@@ -98,7 +98,6 @@ impl Chaos {
     ///
     /// # Cancel safety
     /// If the future is dropped, only some agents may have received the request.
-    #[must_use]
     pub fn relay(&self, request: Request) -> BoxFuture<'_, Status> {
         Box::pin(async move {
             let (invalid, danger) = self.agent.check(&request.check).await;

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use purlin_cluster::{Cluster, State};
+use purlin_core::postcard;
 use purlin_net::datagram::FAULT_CONTROL;
 use serde::{Deserialize, Serialize};
 

@@ -62,7 +62,6 @@ impl Program {
     ///
     /// # Panics
     /// If two commands have the same name.
-    #[must_use]
     pub fn run(self) -> ExitCode {
         // Check this first: a node re-executes this binary as the guard of each program that it runs.
         if let Some(code) = purlin::programs::guarded() {

@@ -6,6 +6,7 @@
 //! have sent an offer or an attachment.
 
 use purlin_core::NodeId;
+use purlin_core::postcard;
 
 use crate::swim::wire::{self, Header, Message};
 

@@ -38,7 +38,6 @@ impl Failure {
     }
 
     #[doc(hidden)]
-    #[must_use]
     pub fn code(&self) -> ExitCode {
         ExitCode::from(self.number())
     }

@@ -17,14 +17,12 @@ impl Client {
     /// Sends a request that is safe to repeat, and repeats it during an outage. Use it only after a
     /// node has answered, so that a wrong address fails at once.
     #[doc(hidden)]
-    #[must_use]
     pub fn retry(&self, request: Request) -> LocalBoxFuture<'_, Result<Response, Failure>> {
         self.retry_observed(request, &|_| ())
     }
 
     /// As [`Client::retry`], and passes the error of each failed attempt to `observe`.
     #[doc(hidden)]
-    #[must_use]
     pub fn retry_observed<'a>(
         &'a self,
         request: Request,

@@ -35,6 +35,8 @@ pub mod ids;
 pub mod invariants;
 #[doc(hidden)]
 pub mod json;
+#[doc(hidden)]
+pub mod postcard;
 mod repoll;
 pub mod rng;
 #[doc(hidden)]

@@ -487,6 +487,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use proptest::prelude::*;
+    use purlin_core::postcard;
 
     use super::*;
 
@@ -514,7 +515,7 @@ mod tests {
     fn an_unordered_context_from_the_wire_is_refused() {
         let forged: BTreeMap<u8, (u64, BTreeMap<u64, u64>)> =
             BTreeMap::from([(1, (5, BTreeMap::from([(6, 9)])))]);
-        let bytes = postcard::to_stdvec(&forged).unwrap();
+        let bytes = postcard::to_vec(&forged).unwrap();
         assert!(postcard::from_bytes::<CausalContext<u8>>(&bytes).is_err());
     }
 
@@ -536,7 +537,7 @@ mod tests {
             let mut union = ctx_a.clone();
             union.join(&ctx_b);
             prop_assert_eq!(&union, &context(&model_a.union(&model_b).copied().collect::<Vec<_>>()));
-            let bytes = postcard::to_stdvec(&union).unwrap();
+            let bytes = postcard::to_vec(&union).unwrap();
             prop_assert_eq!(postcard::from_bytes::<CausalContext<u8>>(&bytes).unwrap(), union);
         }
 
@@ -561,7 +562,7 @@ mod tests {
                 prop_assert_eq!(seen.window(&node, 0) & !1, bits);
                 prop_assert_eq!((union.window(&node, 1), seen.window(&node, u64::MAX)), (0, 0));
             }
-            let bytes = postcard::to_stdvec(&union).unwrap();
+            let bytes = postcard::to_vec(&union).unwrap();
             prop_assert_eq!(postcard::from_bytes::<Dots<u8>>(&bytes).unwrap(), union);
         }
 

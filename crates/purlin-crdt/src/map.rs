@@ -124,7 +124,6 @@ impl<R: Replica, K: Ord + Clone, V: Clone + Ord> AwLwwMap<R, K, V> {
     }
 
     /// The entries in key order.
-    #[must_use]
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> {
         self.0.store().iter().filter_map(|(key, kept)| Some((key, &latest(kept)?.1)))
     }

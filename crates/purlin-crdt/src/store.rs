@@ -404,13 +404,11 @@ impl<K: Ord, S> DotMap<K, S> {
     }
 
     /// Iterates over the keys and their stores, in key order.
-    #[must_use]
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &S)> {
         self.0.iter()
     }
 
     /// Iterates over the keys between `from` and `to` and their stores, in key order.
-    #[must_use]
     pub fn range<'a, Q: Ord + ?Sized>(
         &'a self,
         from: Bound<&Q>,

@@ -23,6 +23,7 @@ use bytes::Bytes;
 use minicbor::bytes::ByteVec;
 use purlin_consensus::{DiskMachine, Effects, Meta, Rows, machine::QueryReply};
 use purlin_core::invariants::Violations;
+use purlin_core::postcard;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -110,7 +111,7 @@ impl From<Rejection> for EventError {
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(value).expect("it is plain data")
+    postcard::to_vec(value).expect("it is plain data")
 }
 
 fn apply(rows: &mut Rows, command: &[u8], now_ms: u64, may_merge: bool) -> Vec<u8> {

@@ -10,6 +10,7 @@ use purlin_backend::{
     GroupClient, GroupManager, Merging, POLL_TIMEOUT, REQUEST_TIMEOUT, StoreError,
 };
 use purlin_consensus::CommandError;
+use purlin_core::postcard;
 use purlin_host::cut::Pinned;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};

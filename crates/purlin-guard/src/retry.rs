@@ -72,12 +72,12 @@ impl RetryBudget {
         // A full budget is only read, so healthy callers do not contend for it.
         let max = self.balance_max;
         let add = |balance| (balance < max).then(|| max.min(balance + self.deposit));
-        self.balance.fetch_update(Relaxed, Relaxed, add).ok();
+        self.balance.try_update(Relaxed, Relaxed, add).ok();
     }
 
     /// Pays for one retry. Returns `false` if the budget is exhausted.
     #[must_use]
     pub fn withdraw(&self) -> bool {
-        self.balance.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(RETRY_COST)).is_ok()
+        self.balance.try_update(Relaxed, Relaxed, |left| left.checked_sub(RETRY_COST)).is_ok()
     }
 }

@@ -71,7 +71,8 @@ impl Slots {
     /// Takes a slot, unless all are in use.
     pub fn take(self: &Arc<Self>) -> Option<Slot> {
         let used = self.used.fetch_add(1, Ordering::Relaxed);
-        Some(Slot(Arc::clone(self))).filter(|_| used < self.max())
+        // A refused slot is created too, because dropping it undoes the count.
+        (used < self.max()).then_some(Slot(Arc::clone(self)))
     }
 }
 

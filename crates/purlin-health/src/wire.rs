@@ -2,6 +2,7 @@
 //!
 //! Each record has a length prefix, so a reader skips the records that it cannot decode.
 
+use purlin_core::postcard;
 use purlin_core::{Instant, NodeId};
 use serde::{Deserialize, Serialize};
 

@@ -64,7 +64,7 @@ impl Connector {
         });
         let is_valid = url.is_empty() || is_http_proxy(&url);
         let proxy =
-            is_valid.then(|| Arc::new(Matcher::builder().https(url).no(exceptions).build()));
+            is_valid.then(|| Arc::new(Matcher::builder().https(url).no(exceptions).build_lossy()));
         Self { tcp, within, proxy }
     }
 
@@ -114,7 +114,8 @@ impl Service<Uri> for Connector {
 
 /// A matcher ignores an invalid URL, so requests would silently bypass the proxy.
 fn is_http_proxy(url: &str) -> bool {
-    let proxy = Matcher::builder().https(url).build().intercept(&Uri::from_static("https://a"));
+    let proxy =
+        Matcher::builder().https(url).build_lossy().intercept(&Uri::from_static("https://a"));
     // A second `@` is part of a password, and errors would quote it as part of the host.
     proxy.is_some_and(|it| it.uri().scheme_str() == Some("http")) && url.matches('@').count() <= 1
 }

@@ -7,6 +7,7 @@
 
 use std::{fmt, sync::Arc};
 
+use purlin_core::postcard;
 use purlin_core::{HlcTimestamp, NodeId};
 use purlin_process::{AnyProcess, Metadata, Pid, ProcessId};
 use serde::{Deserialize, Serialize};

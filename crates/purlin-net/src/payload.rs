@@ -2,6 +2,7 @@
 
 use std::io;
 
+use purlin_core::postcard;
 use serde::Serialize;
 
 /// A writer that appends one message directly to the buffer that will be encrypted.
@@ -52,7 +53,7 @@ impl<'a> PayloadBuf<'a> {
     /// fail with [`SendError::Encode`](crate::SendError::Encode); nothing leaves the node.
     #[inline]
     pub fn encode<T: Serialize + ?Sized>(&mut self, value: &T) {
-        if let Err(error) = postcard::serialize_with_flavor(value, VecFlavor(&mut *self.buffer)) {
+        if let Err(error) = postcard::append(value, self.buffer) {
             self.failed = Some(error.to_string());
         }
     }
@@ -90,32 +91,13 @@ impl io::Write for PayloadBuf<'_> {
 /// Appends `value` to `buffer` in postcard's encoding.
 ///
 /// # Errors
-/// The postcard error if `value` cannot be encoded. `buffer` may then hold a partial encoding.
+/// The error of the crate `postcard` 1 if `value` cannot be encoded. `buffer` may then hold a partial encoding.
 pub fn encode_to_vec<T: Serialize + ?Sized>(
     value: &T,
     buffer: &mut Vec<u8>,
-) -> Result<(), postcard::Error> {
-    postcard::serialize_with_flavor(value, VecFlavor(buffer))
-}
-
-struct VecFlavor<'a>(&'a mut Vec<u8>);
-
-impl postcard::ser_flavors::Flavor for VecFlavor<'_> {
-    type Output = ();
-
-    #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
-        self.0.push(byte);
-        Ok(())
-    }
-
-    #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-        self.0.extend_from_slice(bytes);
-        Ok(())
-    }
-
-    fn finalize(self) -> postcard::Result<()> {
-        Ok(())
-    }
+) -> Result<(), postcard1::Error> {
+    postcard::append(value, buffer).map_err(|error| match error {
+        postcard::Error::UnknownLength => postcard1::Error::SerializeSeqLengthUnknown,
+        _ => postcard1::Error::SerdeSerCustom,
+    })
 }

@@ -68,6 +68,7 @@ use std::{
     task::{Context, Poll},
 };
 
+use purlin_core::postcard;
 use purlin_core::{Clock, Deadline, NodeId};
 use purlin_guard::ServedCalls;
 use serde::{Serialize, de::DeserializeOwned};
@@ -365,7 +366,7 @@ impl Rpc {
     {
         let options = options.into();
         let mut body = Vec::new();
-        if let Err(error) = crate::payload::encode_to_vec(request, &mut body) {
+        if let Err(error) = postcard::append(request, &mut body) {
             let failed = || CallError::NotSent(SendError::Encode(error.to_string()));
             return peers.iter().map(|peer| (peer.node().clone(), Err(failed()))).collect();
         }

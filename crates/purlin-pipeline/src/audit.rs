@@ -200,7 +200,7 @@ impl PartitionAudit {
             counts: ledger.counts.since(mark.counts),
             from: format(ledger.start.map(|start| start.max(mark.floor))),
             settled_before: format(ledger.start.map(|_| ledger.floor)),
-            read_end: format(Some(ledger.read_end).filter(|_| ledger.counts.read > 0)),
+            read_end: format((ledger.counts.read > 0).then_some(ledger.read_end)),
             source_end: format(ledger.source_end),
             earlier_holes: ledger.holes.len() - holes.len(),
             holes,

@@ -21,6 +21,7 @@ mod tests;
 mod trailer;
 pub(crate) mod tree;
 
+use purlin_core::postcard;
 use std::fmt;
 
 pub use self::{

@@ -45,6 +45,7 @@ use std::{
 
 use nix::{sys::signal::Signal, unistd::Pid};
 use parking_lot::Mutex;
+use purlin_core::postcard;
 use purlin_core::{
     Clock as _, Instant, SystemClock,
     text::{hex, parse_hex},
@@ -369,7 +370,7 @@ struct Settings {
 
 impl Settings {
     fn encode(&self) -> io::Result<String> {
-        let bytes = postcard::to_stdvec(self).map_err(io::Error::other)?;
+        let bytes = postcard::to_vec(self).map_err(io::Error::other)?;
         Ok(hex(&bytes))
     }
 

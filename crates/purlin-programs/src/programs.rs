@@ -3,6 +3,7 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use purlin_cluster::{MemberCallError, MembersRpc, Selector};
+use purlin_core::postcard;
 use purlin_core::{Clock, NodeId, NodeName};
 use purlin_net::rpc::ServeError;
 use purlin_process::{Backoff, ExitReason, Intensity, Restart, SpawnOptions};
@@ -456,7 +457,7 @@ mod tests {
     #[test]
     fn a_stored_spec_of_a_later_version_is_refused() {
         let spec = ExecSpec::new("true").args(["a"]);
-        let bytes = postcard::to_stdvec(&StoredSpec::V1(spec.clone())).unwrap();
+        let bytes = postcard::to_vec(&StoredSpec::V1(spec.clone())).unwrap();
         assert_eq!(postcard::from_bytes::<StoredSpec>(&bytes).unwrap(), StoredSpec::V1(spec));
         let mut later = bytes;
         later[0] = 1;
@@ -468,7 +469,7 @@ mod tests {
         let mut spec = ExecSpec::new("x").args([" ".repeat(crate::spec::SPEC_BYTES_MAX - 1)]);
         assert_eq!(spec.check(), Ok(()));
         spec.cwd = None;
-        let bytes = postcard::to_stdvec(&StoredSpec::V1(spec)).unwrap();
+        let bytes = postcard::to_vec(&StoredSpec::V1(spec)).unwrap();
         assert!(bytes.len() <= purlin_supervisor::record::ARGS_BYTES_MAX);
     }
 }

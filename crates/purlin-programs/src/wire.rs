@@ -4,6 +4,7 @@
 
 use std::io::{self, Read, Write};
 
+use purlin_core::postcard;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 /// Maximum message size. Comfortably fits a `LaunchSpec` with its environment and its input.
@@ -76,7 +77,7 @@ pub(crate) struct ExitInfo {
 
 /// Encodes a message with a length prefix.
 pub(crate) fn encode<T: Serialize>(message: &T) -> io::Result<Vec<u8>> {
-    let body = postcard::to_stdvec(message).map_err(io::Error::other)?;
+    let body = postcard::to_vec(message).map_err(io::Error::other)?;
     let length = u32::try_from(body.len()).ok().filter(|_| body.len() <= MESSAGE_BYTES_MAX);
     let length = length.ok_or_else(|| {
         io::Error::other(format!("{} bytes exceed limit {MESSAGE_BYTES_MAX}", body.len()))

@@ -19,6 +19,7 @@ use std::{
     time::Duration,
 };
 
+use purlin_core::postcard;
 use purlin_core::{Instant, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -69,7 +70,7 @@ pub(crate) const SUPPORTS_COUNTS: u8 = 2;
 
 impl InterestFrame {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut frame = postcard::to_stdvec(self).expect("strings and integers always encode");
+        let mut frame = postcard::to_vec(self).expect("strings and integers always encode");
         if matches!(self, Self::SnapshotRequest) {
             frame.push(SUPPORTS_WINDOWS | SUPPORTS_COUNTS);
         }

@@ -444,7 +444,7 @@ impl PeerLink {
         let LinkCounts { passed, marked, unmarked_ticks, in_transit_ticks, .. } = &*self.counts;
         let count_down = |ticks: u8| ticks.checked_sub(1);
         for ticks in [unmarked_ticks, in_transit_ticks] {
-            let _was_zero = ticks.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count_down);
+            let _was_zero = ticks.try_update(Ordering::Relaxed, Ordering::Relaxed, count_down);
         }
         let awaited = Mark { passed: passed.load(Ordering::Acquire), after: 0 };
         if position(awaited) > marked.load(Ordering::Acquire) {

@@ -34,6 +34,7 @@
 //!
 //! An entry of the message tree holds an [`Envelope`], followed by a version 1 frame.
 
+use purlin_core::postcard;
 use purlin_core::{HlcTimestamp, hlc::NodeTag};
 use serde::{Deserialize, Serialize};
 
@@ -176,7 +177,7 @@ pub(crate) struct Envelope {
 impl Envelope {
     /// Encodes the envelope, followed by the parts of a message frame.
     pub(crate) fn encode(&self, [head, payload]: [&[u8]; 2]) -> Vec<u8> {
-        let envelope = postcard::to_stdvec(self).expect("integers always encode");
+        let envelope = postcard::to_vec(self).expect("integers always encode");
         [envelope.as_slice(), head, payload].concat()
     }
 

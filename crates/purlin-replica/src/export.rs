@@ -4,6 +4,7 @@
 //! works in a new cluster even if its nodes reuse the old names and incarnations.
 
 use bytes::Bytes;
+use purlin_core::postcard;
 use purlin_core::{HlcTimestamp, WallTime};
 use purlin_crdt::{
     DotFun, DotStore as _, Dots,
@@ -107,7 +108,7 @@ impl ExportedEntry {
     }
 
     pub(crate) fn with_dots(mut self, cell: &Cell) -> Self {
-        let encoded = postcard::to_stdvec(cell).expect("every sequence in a cell has a length");
+        let encoded = postcard::to_vec(cell).expect("every sequence in a cell has a length");
         self.items.push(Item::Original(encoded.into()));
         self
     }
@@ -127,7 +128,7 @@ impl ExportedEntry {
         items.sort_by_key(|it| {
             if let Item::MultiValue(value) = it { Some(value.clone()) } else { None }
         });
-        postcard::to_stdvec(&(&self.key, items)).ok()
+        postcard::to_vec(&(&self.key, items)).ok()
     }
 
     /// Whether an import certainly leaves an equal entry: its value neither expires nor is empty.

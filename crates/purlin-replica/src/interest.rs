@@ -165,6 +165,7 @@ impl<'de> Deserialize<'de> for Interest {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use purlin_core::postcard;
 
     use super::*;
 
@@ -197,7 +198,7 @@ mod tests {
             if a.is_within(&b) && in_a {
                 prop_assert!(in_b);
             }
-            let bytes = postcard::to_stdvec(&a).unwrap();
+            let bytes = postcard::to_vec(&a).unwrap();
             prop_assert_eq!(postcard::from_bytes::<Interest>(&bytes).unwrap(), a);
         }
     }

@@ -8,6 +8,7 @@
 //! causal context of a later record could cover writes that were in the failed record.
 
 use purlin_core::hlc::NodeTag;
+use purlin_core::postcard;
 use serde::{Deserialize, Serialize};
 
 use crate::{

@@ -82,7 +82,7 @@ impl Digests for Leaves {
         // Most branches of a small replica have no allocated block.
         blocks.iter().find_map(Option::as_ref)?;
         let mut hashes = [0; FANOUT];
-        for (hashes, block) in hashes.chunks_exact_mut(BLOCK).zip(blocks) {
+        for (hashes, block) in hashes.as_chunks_mut::<BLOCK>().0.iter_mut().zip(blocks) {
             for (hash, list) in hashes.iter_mut().zip(block.iter().flat_map(|block| block.iter())) {
                 *hash = list.digest;
             }

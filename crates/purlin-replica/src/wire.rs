@@ -9,6 +9,7 @@
 //! dropping its messages.
 
 use purlin_core::hlc::NodeTag;
+use purlin_core::postcard;
 use serde::{Deserialize, Serialize};
 
 use crate::{

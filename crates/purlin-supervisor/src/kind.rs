@@ -8,8 +8,8 @@
 use std::{fmt, future::Future, panic::AssertUnwindSafe, pin::Pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use postcard::ser_flavors::Size;
 use purlin_core::error::panic_message;
+use purlin_core::postcard;
 use purlin_process::{
     AnyProcess, CallError, ExitReason, Processes, RemoteServer, Server, SpawnError, SpawnOptions,
     shape::{Signature, Trailer, portable, write_postcard},
@@ -477,7 +477,7 @@ fn decode_state<K: Kind>(kind: &K, state: &HandoffState) -> Result<K::State, Kin
 
 /// Measures the state without a buffer, which a huge one would fill.
 fn check_size(state: &impl Serialize, max: usize) -> Result<(), HandoffError> {
-    match postcard::serialize_with_flavor(state, Size::default()) {
+    match postcard::size(state) {
         Ok(bytes) if bytes > max => Err(HandoffError::TooLarge { bytes, max }),
         size => size.map(drop).map_err(|error| HandoffError::Encode(error.to_string())),
     }
@@ -496,7 +496,7 @@ fn decode<K: Kind>(bytes: &[u8]) -> Result<K::Args, KindError> {
 /// # Errors
 /// [`KindError::Args`] if encoding fails.
 pub(crate) fn encode_args<K: Kind>(args: &K::Args) -> Result<Bytes, KindError> {
-    postcard::to_allocvec(args)
+    postcard::to_vec(args)
         .map(Bytes::from)
         .map_err(|error| KindError::Args { kind: K::NAME.to_owned(), reason: error.to_string() })
 }
@@ -631,6 +631,6 @@ mod tests {
         assert_eq!(read(&bytes), Ok(old()));
         assert_eq!(read(&bytes), Ok(New { taken: 501_i64, seats: 900 }));
         assert!(read::<New<u8>>(&bytes).unwrap_err().to_string().contains("New.taken"));
-        assert_eq!(read(&postcard::to_stdvec(&old()).unwrap().into()), Ok(old()), "release 0.1.2");
+        assert_eq!(read(&postcard::to_vec(&old()).unwrap().into()), Ok(old()), "release 0.1.2");
     }
 }

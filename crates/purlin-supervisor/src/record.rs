@@ -17,6 +17,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use purlin_core::postcard;
 use purlin_core::{HlcTimestamp, NodeId, NodeName};
 use purlin_names::row::{KEY_BYTES_MAX, SCOPE_BYTES_MAX};
 use purlin_process::{Backoff, Intensity, ProcessId, Restart};

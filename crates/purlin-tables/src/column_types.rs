@@ -171,7 +171,7 @@ impl Table<Json> {
     }
 
     async fn check_stored_rows(&self, types: &ColumnTypes) -> Result<(), TableError> {
-        let mut query = Some(self.query().limit(PAGE_ROWS_MAX)).filter(|_| !types.is_empty());
+        let mut query = (!types.is_empty()).then_some(self.query().limit(PAGE_ROWS_MAX));
         while let Some(current) = query {
             let page = current.page().await?;
             for json in page.rows.iter().map(|it| it.row.as_str().as_bytes()) {

@@ -22,6 +22,7 @@ pub(crate) mod verify;
 use std::collections::{BTreeMap, btree_map};
 
 use bytes::Bytes;
+use purlin_core::postcard;
 use purlin_rows::Rows;
 use serde::{Deserialize, Serialize};
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use purlin_backend::{Deferred, StoreError};
 use purlin_core::Clock;
+use purlin_core::postcard;
 use purlin_host::{cut::Pinned, restoring::Restoring};
 use purlin_rows::Rows;
 

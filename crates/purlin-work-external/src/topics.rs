@@ -158,7 +158,6 @@ impl Trigger {
 /// # Guarantees
 /// At most once for each subscriber, and only after the ending is durable. A node skips the endings
 /// from before its start, and those that the store drops while the node is cut off or behind.
-#[must_use]
 pub fn publish_endings(work: &Work, pubsub: &PubSub, is_shared: bool) -> BoxFuture<'static, ()> {
     let (work, pubsub) = (work.clone(), pubsub.clone());
     let since_ms = work.clock().wall().as_millis();

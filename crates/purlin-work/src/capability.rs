@@ -286,7 +286,6 @@ impl JobService {
 
     /// Returns the handle if this node, or an alive member that shares its store, has started it.
     #[doc(hidden)]
-    #[must_use]
     pub fn if_used(&self) -> BoxFuture<'_, Option<&Work>> {
         Box::pin(async {
             #[cfg(feature = "replicated")]
@@ -304,7 +303,6 @@ impl JobService {
     /// # Errors
     /// This node cannot tell whether the cluster has jobs.
     #[doc(hidden)]
-    #[must_use]
     pub fn unless_unused(&self) -> BoxFuture<'_, Result<Option<&Work>, StoreError>> {
         Box::pin(async {
             #[cfg(feature = "replicated")]

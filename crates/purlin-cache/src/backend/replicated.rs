@@ -11,6 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use purlin_core::postcard;
 use purlin_core::{HlcTimestamp, hlc::NodeTag};
 use purlin_replica::{
     Cell, ReplicaSet, StateError, WriteError, cell::StampedValue, follower::ChangedKey,
@@ -319,8 +320,8 @@ impl Replicated {
             stale_at: entry.stale_at.map(|at| wall_at(at.saturating_since(now))),
             held: entry.held.clone(),
         };
-        let mut bytes = postcard::to_allocvec(&stored)
-            .map_err(|error| CacheError::Encode(error.to_string()))?;
+        let mut bytes =
+            postcard::to_vec(&stored).map_err(|error| CacheError::Encode(error.to_string()))?;
         if version == Version::OfEntry {
             bytes.extend(entry.version.to_bytes());
         }

@@ -62,7 +62,7 @@ impl RawCache {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let add = |tasks| (tasks < REPEATING_MAX).then_some(tasks + 1);
         let repeating = &self.state().repeated_evictions;
-        if repeating.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
+        if repeating.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
             return;
         }
         let backend = Arc::downgrade(&self.backend);

@@ -160,7 +160,7 @@ impl World {
                 self.store(at, key, version);
             }
             60..75 => {
-                let key = Some(key).filter(|_| self.rng.chance(0.99));
+                let key = self.rng.chance(0.99).then_some(key);
                 let removal = self.remove(at, key);
                 self.removed.push(removal);
             }

@@ -8,6 +8,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
+use purlin_core::postcard;
 use purlin_core::{Clock, hlc::NodeTag};
 use purlin_replica::{Cell, ReplicaSet};
 
@@ -63,7 +64,7 @@ fn decode(cell: &Cell) -> Option<Segment> {
 }
 
 fn encode(segment: &Segment) -> Vec<u8> {
-    postcard::to_allocvec(segment).expect("postcard encodes every sequence of known length")
+    postcard::to_vec(segment).expect("postcard encodes every sequence of known length")
 }
 
 impl Registry {

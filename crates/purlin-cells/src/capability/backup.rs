@@ -17,6 +17,7 @@ use std::{
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use minicbor::{Decode, Encode, bytes::ByteVec};
 use parking_lot::Mutex;
+use purlin_core::postcard;
 use purlin_host::{
     BackupError, BackupPart, BoxFuture, Host, Page, Pages,
     contents::{Contents, Edit, Tally},

@@ -81,12 +81,15 @@ fn root() -> PathBuf {
 
 /// Returns whether a test that needs the command `probe` should run. Prints a notice if not.
 #[expect(clippy::print_stderr, reason = "a skipped check must be visible")]
-fn is_available(probe: &[&str], package: &str) -> bool {
+fn is_available(probe: &[&str]) -> bool {
     let output = Command::new(probe[0]).args(&probe[1..]).output();
     let is_available =
         output.is_ok_and(|it| it.status.success()) || env::var_os(REQUIRED).is_some();
     if !is_available {
-        eprintln!("NOT CHECKED: {} is missing or too old: apt-get install {package}", probe[0]);
+        eprintln!(
+            "NOT CHECKED: {} is missing or too old: `cargo xtask test` installs it",
+            probe[0]
+        );
     }
     is_available
 }
@@ -118,7 +121,7 @@ fn a_node_joins_and_drains_over_https() {
 
 #[test]
 fn the_python_client_works_against_a_node() {
-    if !is_available(&["python3", "-c", "from typing import NotRequired"], "python3") {
+    if !is_available(&["python3", "-c", "import sys; sys.exit(sys.version_info < (3, 15))"]) {
         return;
     }
     let node = HttpsNode::start();
@@ -126,14 +129,14 @@ fn the_python_client_works_against_a_node() {
     node.run_in(&dir, "python3 -W error -m unittest discover -s tests");
     fs::write(dir.join("guide.py"), node.guide_program("python")).unwrap();
     assert!(node.run_in(&dir, "python3 guide.py").contains("green\nHello, Ada"));
-    if is_available(&["mypy", "--version"], "mypy") {
-        node.run_in(&dir, "mypy --strict --python-version 3.11 purlin_client tests guide.py");
+    if is_available(&["mypy", "--version"]) {
+        node.run_in(&dir, "mypy --strict --python-version 3.15 purlin_client tests guide.py");
     }
 }
 
 #[test]
 fn the_typescript_client_works_against_a_node() {
-    if !is_available(&["tsc", "--version"], "node-typescript") {
+    if !is_available(&["tsc", "--version"]) {
         return;
     }
     let node = HttpsNode::start();

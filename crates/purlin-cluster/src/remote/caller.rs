@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use purlin_core::Outcome;
+use purlin_core::postcard;
 use purlin_net::{
     SendError,
     rpc::{
@@ -83,7 +84,7 @@ mod tests {
     fn a_refusal_is_not_done_for_a_caller_that_decodes_only_the_failure() {
         let guard = purlin_guard::Guard::new("db", purlin_guard::Policy::new().bulkhead(0));
         let refusal = guard.admit().unwrap_err();
-        let bytes = postcard::to_stdvec(&(Failure::of(&refusal.clone().into()), refusal)).unwrap();
+        let bytes = postcard::to_vec(&(Failure::of(&refusal.clone().into()), refusal)).unwrap();
         let failure: Failure = postcard::from_bytes(&bytes).unwrap();
         assert_eq!(failure.into_error(Duration::ZERO).outcome(), Outcome::NotDone);
     }

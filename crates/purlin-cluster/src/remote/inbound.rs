@@ -11,6 +11,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use purlin_core::postcard;
 use purlin_net::{
     ChannelId, Incoming, PartitionKey, Peer, ReturnPath, SendError, Urgency,
     policy::Action,

@@ -15,6 +15,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use purlin_core::postcard;
 use purlin_core::{Deadline, NodeId};
 use purlin_net::{ChannelId, Hold, PartitionKey, PayloadBuf, Peer, SendError, Urgency};
 use purlin_process::{DownSink, ExitReason, MonitorId, Monitored, Pid, ProcessId, Target, Unwatch};
@@ -188,7 +189,7 @@ impl Inner {
 
     fn send_down(&self, peer: &Peer, monitor: MonitorId, process: ProcessId, reason: &ExitReason) {
         let mut encoded = Vec::new();
-        if let Err(error) = purlin_net::encode_to_vec(&Reason::from(reason), &mut encoded) {
+        if let Err(error) = postcard::append(&Reason::from(reason), &mut encoded) {
             tracing::error!(%error, "an exit reason cannot be encoded");
         }
         // If this message is lost, the peer resends its monitor request on the next connection.

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use parking_lot::{Mutex, ReentrantMutex, ReentrantMutexGuard};
+use purlin_core::postcard;
 use purlin_net::{Capabilities, Peer, ReturnPath, SendError, Urgency};
 use purlin_process::{
     Encode, EncodeError,

@@ -410,6 +410,7 @@ impl Failure {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use purlin_core::postcard;
 
     use super::*;
 
@@ -502,7 +503,7 @@ mod tests {
             CallError::Undecodable { kind: MessageKind(9), reason: "short".to_owned() },
             CallError::Draining,
         ] {
-            let wire = postcard::to_stdvec(&Failure::of(&error)).unwrap();
+            let wire = postcard::to_vec(&Failure::of(&error)).unwrap();
             let back: Failure = postcard::from_bytes(&wire).unwrap();
             assert_eq!(back.into_error(within), error);
         }

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use purlin_core::postcard;
 use purlin_core::{Fnv1a, NodeId, NodeName};
 use serde::{Deserialize, Serialize};
 

@@ -58,7 +58,6 @@ impl Client {
     /// Returns a client that contacts a ready node first, if there is one. It is for requests that any node can serve,
     /// and that a cut-off node would accept or refuse only late.
     #[doc(hidden)]
-    #[must_use]
     pub fn preferring_ready(&self) -> BoxFuture<'_, Self> {
         Box::pin(async { self.reordered().await.unwrap_or_else(|| self.clone()) })
     }

@@ -34,6 +34,7 @@ use futures_util::{
 };
 use parking_lot::Mutex;
 use purlin_core::NodeName;
+use purlin_core::postcard;
 use purlin_net::{ChannelId, PartitionKey, rpc::CallOptions};
 use tokio::time::Instant;
 

@@ -40,6 +40,7 @@ use std::{collections::BTreeSet, io, sync::atomic::Ordering, time::Duration};
 use bytes::Bytes;
 use openraft::{ChangeMembers, async_runtime::watch::WatchReceiver as _};
 use purlin_core::NodeName;
+use purlin_core::postcard;
 use purlin_net::{
     PartitionKey, Peer,
     rpc::{CallOptions, Method},

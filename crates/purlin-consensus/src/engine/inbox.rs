@@ -12,6 +12,7 @@ use openraft::{
     errors::Fatal,
     raft::{SnapshotResponse, VoteRequest, VoteResponse},
 };
+use purlin_core::postcard;
 use purlin_net::{
     PayloadBuf,
     rpc::{RawRequest, Rejection, Responder},

@@ -33,6 +33,7 @@ use openraft::{
 };
 use parking_lot::Mutex;
 use purlin_cluster::{MemberCallError, MembersRpc, State};
+use purlin_core::postcard;
 use purlin_core::{Deadline, NodeName, backoff::Backoff};
 use purlin_net::{
     Capabilities, ChannelId, PartitionKey, PayloadBuf, Peer, SendError,

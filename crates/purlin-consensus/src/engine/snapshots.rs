@@ -344,7 +344,7 @@ fn decode(file: Bytes) -> Option<StoredSnapshot> {
 
 #[cfg(test)]
 mod tests {
-    use purlin_store::{Disk as _, FaultyDisk};
+    use purlin_store::FaultyDisk;
 
     use super::{
         super::{

@@ -15,6 +15,7 @@ use openraft::{
     },
 };
 use purlin_core::NodeName;
+use purlin_core::postcard;
 use purlin_net::{PayloadBuf, rpc::Method};
 use serde::{Deserialize, Serialize};
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::MutexGuard;
 use purlin_cluster::MemberCallError;
+use purlin_core::postcard;
 use purlin_core::{NodeName, Outcome, backoff::Backoff};
 use purlin_net::{policy::Denial, rpc::Method};
 use serde::{Deserialize, Serialize};

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 use futures_util::{StreamExt as _, stream};
 use purlin_cluster::{Member, MemberCallError, MembersRpc, Selector};
 use purlin_core::NodeName;
+use purlin_core::postcard;
 use purlin_net::{
     Capabilities, PartitionKey,
     policy::Action,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use purlin_cluster::Phase;
 use purlin_core::NodeName;
+use purlin_core::postcard;
 use purlin_net::rpc::Method;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -315,7 +316,7 @@ impl GroupState {
                 tokio::time::timeout_at(ends, answer).await.unwrap_or(QueryResponse::NoQuorum)
             }
             None => {
-                let mut body = postcard::to_stdvec(&mode).expect("encoding to memory");
+                let mut body = postcard::to_vec(&mode).expect("encoding to memory");
                 body.extend_from_slice(query);
                 let answer = pin!(self.call(QUERY, &target, ends, &body));
                 let answer = self.unless_replaced(&target, followed, answer).await;

@@ -12,6 +12,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::{StreamExt as _, future::join_all, stream};
 use purlin_cluster::{MemberCallError, MembersRpc};
+use purlin_core::postcard;
 use purlin_core::{Advice, NodeName};
 use purlin_net::{
     ChannelId, PartitionKey,

@@ -17,6 +17,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use purlin_core::postcard;
 use purlin_core::{NodeName, WallTime, backoff::Backoff};
 use purlin_net::{
     Peer,

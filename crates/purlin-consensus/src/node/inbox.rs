@@ -7,6 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use purlin_core::Instant;
+use purlin_core::postcard;
 use purlin_net::rpc::{RawHandler, RawRequest, Rejection};
 use purlin_net::{Capabilities, policy::Action};
 

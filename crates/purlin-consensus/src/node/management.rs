@@ -10,6 +10,7 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use purlin_cluster::{DrainHook, Stage};
+use purlin_core::postcard;
 use purlin_core::{Deadline, NodeName, Outcome};
 use purlin_net::rpc::Method;
 use serde::{Deserialize, Serialize};
@@ -64,8 +65,8 @@ pub(super) enum ManageRequest {
 impl ManageRequest {
     fn encode(&self) -> postcard::Result<Vec<u8>> {
         match self {
-            Self::Members { replaces: Some(members), .. } => postcard::to_stdvec(&(self, members)),
-            _ => postcard::to_stdvec(self),
+            Self::Members { replaces: Some(members), .. } => postcard::to_vec(&(self, members)),
+            _ => postcard::to_vec(self),
         }
     }
 

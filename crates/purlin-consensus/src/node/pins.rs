@@ -9,6 +9,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
+use purlin_core::postcard;
 use purlin_net::rpc::{Method, Rejection, ServeError};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -257,7 +258,7 @@ impl Rebuilt {
             self.machine.snapshot(&mut bytes).map(|()| bytes).map_err(|error| error.to_string())
         });
         let (step, next) = cursor.read(&*self.machine, snapshot.as_ref()?);
-        let next = next.map(|it| postcard::to_stdvec(&it).expect("it is plain data").into());
+        let next = next.map(|it| postcard::to_vec(&it).expect("it is plain data").into());
         Ok(Reply::Read(encoded(&step).into(), next))
     }
 }

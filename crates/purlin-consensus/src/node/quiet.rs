@@ -9,6 +9,7 @@ use std::{
 
 use futures_util::future::join_all;
 use purlin_core::NodeName;
+use purlin_core::postcard;
 use purlin_net::{
     ChannelId, PartitionKey,
     rpc::{CallOptions, Method, RawHandler, RawRequest, Rejection, ServeError},

@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use purlin_core::postcard;
 use purlin_core::{NodeName, Outcome};
 use purlin_store::SharedLog;
 use tokio::time::Instant;

@@ -25,7 +25,7 @@ impl Direction {
     /// Returns the bit of `mask` that comes first in reading order.
     pub(super) fn first_bit(self, mask: u64) -> u64 {
         match self {
-            Self::Right => mask & mask.wrapping_neg(),
+            Self::Right => mask.isolate_lowest_one(),
             Self::Left => mask.checked_ilog2().map_or(0, |bit| 1 << bit),
         }
     }

@@ -7,6 +7,7 @@
 use std::{collections::BTreeSet, fmt::Debug};
 
 use proptest::prelude::*;
+use purlin_core::postcard;
 use purlin_core::{Hlc, HlcTimestamp, Incarnation, NodeId, NodeName, WallTime};
 use purlin_crdt::{
     AwLwwMap, Causal, Delta, DotFun, DotMap, DotSet, DotStore, DwFlag, EwFlag, GCounter, GSet,
@@ -496,7 +497,7 @@ proptest! {
     fn text_obeys_the_laws(steps in steps(text_ops())) {
         // The visible text is compared with a naive model in `text.rs`.
         let end = laws::<Text<u8>>(&steps);
-        let bytes = postcard::to_stdvec(&end).unwrap();
+        let bytes = postcard::to_vec(&end).unwrap();
         let again: Text<u8> = postcard::from_bytes(&bytes).unwrap();
         prop_assert_eq!(again.to_string(), end.to_string());
         prop_assert_eq!(again, end);
@@ -546,7 +547,7 @@ proptest! {
         type Map = Causal<u8, DotMap<u8, DotSet<u8>>>;
         if let (Ok(a), Ok(b)) = (postcard::from_bytes::<Map>(&a), postcard::from_bytes::<Map>(&b)) {
             let both = joined(&a, &b);
-            let bytes = postcard::to_stdvec(&both).unwrap();
+            let bytes = postcard::to_vec(&both).unwrap();
             prop_assert_eq!(postcard::from_bytes::<Map>(&bytes).unwrap(), both);
         }
     }
@@ -589,7 +590,7 @@ fn converged_bytes<S: Lattice + serde::Serialize + PartialEq + Debug>(
     a.join(b);
     b.join(a);
     assert_eq!(a, b);
-    postcard::to_stdvec(a).unwrap().len()
+    postcard::to_vec(a).unwrap().len()
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //! interleave, nothing is lost, and long texts stay cheap. The join laws are tested in `laws.rs`.
 
 use proptest::prelude::*;
+use purlin_core::postcard;
 use purlin_crdt::{
     Delta, Lattice, Text, TextError, TextStore,
     text::{BUNCHES_MAX, TEXT_BYTES_MAX},
@@ -104,7 +105,7 @@ proptest! {
                 prop_assert_eq!(doc.chars(), text.len());
                 prop_assert_eq!(doc.store().bytes(), text.iter().map(|c| c.len_utf8()).sum::<usize>());
                 // The incrementally updated reading order must equal a rebuilt one.
-                let bytes = postcard::to_stdvec(doc.store()).unwrap();
+                let bytes = postcard::to_vec(doc.store()).unwrap();
                 let decoded: TextStore<u8> = postcard::from_bytes(&bytes).unwrap();
                 prop_assert_eq!(decoded.to_string(), doc.to_string());
                 prop_assert_eq!((decoded.chars(), decoded.bytes()), (doc.chars(), doc.store().bytes()));
@@ -169,7 +170,7 @@ proptest! {
                 turned.join(&one);
                 one.join(&other);
                 let chars = one.chars();
-                let bytes = postcard::to_stdvec(&one).unwrap();
+                let bytes = postcard::to_vec(&one).unwrap();
                 prop_assert_eq!(&postcard::from_bytes::<Doc>(&bytes).unwrap(), &one);
                 drop(one.insert(&1, chars / 2, "x").unwrap());
                 prop_assert_eq!(one.chars(), chars + 1);
@@ -187,7 +188,7 @@ proptest! {
                 drop(doc.insert(&replica, scaled(at, doc.chars()), &"x".repeat(usize::from(count))).unwrap());
             }
         }
-        let mut bytes = postcard::to_stdvec(&doc).unwrap();
+        let mut bytes = postcard::to_vec(&doc).unwrap();
         let at = at % bytes.len();
         bytes[at] ^= 1 << bit;
         if let Ok(mut damaged) = postcard::from_bytes::<Doc>(&bytes) {
@@ -241,7 +242,7 @@ fn reordered_deltas_reproduce_the_text() {
     assert_eq!(writer.to_string(), "> hello, world");
     let mut reader = Doc::default();
     for update in updates.iter().rev().chain(&updates) {
-        let bytes = postcard::to_stdvec(update).unwrap();
+        let bytes = postcard::to_vec(update).unwrap();
         reader.join_delta(&postcard::from_bytes(&bytes).unwrap());
     }
     assert_eq!(reader, writer);
@@ -282,7 +283,7 @@ fn sequential_typing_leaves_little_metadata() {
     }
     assert_eq!(doc.to_string(), "");
     assert!(doc.store().bunches() < 5, "{} bunches", doc.store().bunches());
-    let bytes = postcard::to_stdvec(doc.store()).unwrap();
+    let bytes = postcard::to_vec(doc.store()).unwrap();
     assert!(bytes.len() < 60, "{} bytes of an empty text", bytes.len());
     assert_eq!(doc.context().gaps(), 0);
     let seen = doc.context().clone();
@@ -332,7 +333,7 @@ fn an_insert_beyond_the_bunch_limit_is_refused() {
     let bunches: Vec<_> = (1..=u64::try_from(BUNCHES_MAX).unwrap()).map(bunch).collect();
     let (runs, empty) = (Vec::<u8>::new(), Vec::<u8>::new());
     let seen = vec![(1_u8, BUNCHES_MAX, empty)];
-    let bytes = postcard::to_stdvec(&((bunches, runs), seen)).unwrap();
+    let bytes = postcard::to_vec(&((bunches, runs), seen)).unwrap();
     let mut doc: Doc = postcard::from_bytes(&bytes).unwrap();
     let refused = doc.insert(&1, 0, "x").unwrap_err();
     assert_eq!(refused, TextError::TooManyBunches { bunches: BUNCHES_MAX });

@@ -23,7 +23,7 @@ pub(super) async fn export(
     let progress = progress_bar("{spinner} exported {human_pos} events", output);
     let Some(path) = args.file.as_deref().filter(|path| *path != Path::new("-")) else {
         // The bar would be drawn between the events.
-        let progress = Some(progress).filter(|_| !output.is_terminal());
+        let progress = (!output.is_terminal()).then_some(progress);
         let on_event = || progress.iter().for_each(|it| it.inc(1));
         return write(scope, args, &on_event, &mut |line| output.json_text(line)).await.map(drop);
     };

@@ -1,6 +1,7 @@
 //! Loads the state of an aggregate, and stores its snapshots.
 
 use bytes::Bytes;
+use purlin_core::postcard;
 use purlin_host::shape::Signature;
 use serde::{Deserialize, Serialize};
 
@@ -158,7 +159,7 @@ impl<A: Aggregate> Loaded<A> {
                 position: self.position,
                 json,
             };
-            let value = postcard::to_stdvec(&(snapshot, fingerprint::<A>()));
+            let value = postcard::to_vec(&(snapshot, fingerprint::<A>()));
             let value = Bytes::from(value.expect("it is plain data"));
             let writes = vec![(snapshot_key(stream), Some(value))];
             scope.commit(&Commit { checks: Vec::new(), writes }).await

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use futures_util::stream;
+use purlin_core::postcard;
 use purlin_host::{
     BackupError, BackupPart, BoxFuture, Host, Page, Pages,
     contents::{Contents, Edit},

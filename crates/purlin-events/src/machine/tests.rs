@@ -1,6 +1,7 @@
 use std::ops::Bound::Unbounded;
 
 use purlin_core::Rng;
+use purlin_core::postcard;
 
 use super::*;
 use crate::{

@@ -13,6 +13,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
+use purlin_core::postcard;
 use purlin_core::{Clock, Deadline, NodeId, TraceContext, error::panic_message};
 use purlin_guard::{Completion, Guard, Permit};
 use serde::{Serialize, de::DeserializeOwned};

@@ -12,6 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use purlin_core::postcard;
 use purlin_store::{Disk, disk::DiskFile};
 
 use crate::{Message, core::Arrival, message::Parts};
@@ -168,7 +169,7 @@ impl File {
                 it.truncated_from,
             )
         }));
-        let bytes = postcard::to_stdvec(&stored).map_err(io::Error::other)?;
+        let bytes = postcard::to_vec(&stored).map_err(io::Error::other)?;
         self.file.write_all_at(&bytes, self.end)?;
         let (count, checksum) = (arrivals.len() as u64, crc32c::crc32c(&bytes));
         self.blocks.push_back(Block { offset: self.end, bytes: bytes.len(), count, checksum });

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
+use purlin_core::postcard;
 use purlin_core::{WallTime, text::hex};
 use purlin_tables::{Row, Transaction};
 use ring::digest::{Context, SHA256};
@@ -79,7 +80,7 @@ impl Burial<'_> {
     fn encode(self, index: usize, letter: &DeadLetter, stored_at: WallTime) -> Pending {
         let (message, origin) = (&letter.message, letter.message.origin());
         let content = (message.payload(), message.key(), message.id(), message.headers());
-        let content = postcard::to_stdvec(&content).expect("all lengths are known");
+        let content = postcard::to_vec(&content).expect("all lengths are known");
         // Without a stable position, two equal messages must become two letters.
         let place = match origin.filter(|origin| origin.is_stable) {
             Some(origin) => format!("at {} {:?}", origin.position, origin.partition),

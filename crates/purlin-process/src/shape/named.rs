@@ -7,10 +7,11 @@ mod writer;
 
 use std::fmt::Display;
 
+use purlin_core::postcard;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::{reader::read, writer::write};
-use crate::shape::{Error, positional::Append};
+use crate::shape::Error;
 
 /// The deepest nesting that is read, so that no input overflows the stack.
 pub(crate) const DEPTH_MAX: usize = 128;
@@ -45,7 +46,7 @@ impl Token<'_> {
     }
 
     pub(crate) fn write(self, out: &mut Vec<u8>) {
-        postcard::serialize_with_flavor(&self, Append(out)).expect("a vector takes any token");
+        postcard::append(&self, out).expect("a vector takes any token");
     }
 }
 

@@ -2,11 +2,12 @@
 //!
 //! Each begins with the postcard that an earlier release would have written. That release ignores the rest.
 
+use purlin_core::postcard;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::shape::{
     Error, Signature, Trailer, named,
-    positional::{Append, add_names, write_postcard},
+    positional::{add_names, write_postcard},
     trailer::{HAS_POSTCARD, HAS_SIGNATURE, HAS_TOKENS},
 };
 
@@ -39,7 +40,7 @@ pub fn is_plain(bytes: &[u8], own: &Signature) -> bool {
 /// Postcard cannot encode the value.
 pub fn with_names<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, Error> {
     let mut bytes = Vec::new();
-    postcard::serialize_with_flavor(value, Append(&mut bytes))?;
+    postcard::append(value, &mut bytes)?;
     let postcard_bytes = bytes.len();
     named::write(value, &mut bytes)?;
     Trailer { fingerprint: 0, postcard_bytes, form: HAS_TOKENS }.write(&mut bytes, 0);

@@ -1,6 +1,7 @@
 //! Postcard, which has positions instead of names: a writer that refuses what it would misplace, and a translation
 //! to the encoding with names.
 
+use purlin_core::postcard;
 use serde::{Deserialize, Serialize, ser};
 
 use crate::shape::{
@@ -16,11 +17,10 @@ use crate::shape::{
 /// have a part of the value.
 #[inline]
 pub fn write_postcard<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) -> Result<(), Error> {
-    let mut writer =
-        Writer { postcard: postcard::Serializer { output: Append(out) }, skipped: None };
-    value
-        .serialize(&mut writer)
-        .map_err(|error| writer.skipped.map_or_else(|| error.into(), skipped))
+    let mut writer = Writer { postcard: postcard::serializer(out), skipped: None };
+    value.serialize(&mut writer).map_err(|error| {
+        writer.skipped.map_or_else(|| postcard::Error::from(error).into(), skipped)
+    })
 }
 
 #[cold]
@@ -30,39 +30,18 @@ fn skipped(field: &str) -> Error {
     ))
 }
 
-pub(crate) struct Append<'a>(pub(crate) &'a mut Vec<u8>);
-
-impl postcard::ser_flavors::Flavor for Append<'_> {
-    type Output = ();
-
-    #[inline]
-    fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
-        self.0.extend_from_slice(data);
-        Ok(())
-    }
-
-    #[inline]
-    fn try_push(&mut self, data: u8) -> postcard::Result<()> {
-        self.0.push(data);
-        Ok(())
-    }
-
-    fn finalize(self) -> postcard::Result<()> {
-        Ok(())
-    }
-}
-
 struct Writer<'a> {
-    postcard: postcard::Serializer<Append<'a>>,
+    postcard: postcard::Serializer<'a>,
     skipped: Option<&'static str>,
 }
 
+type Written<T> = Result<T, postcard::WriteError>;
 type Name = &'static str;
 
 macro_rules! leaves {
     ($($method:ident($($name:ident: $type:ty),*);)*) => {$(
         #[inline]
-        fn $method(self, $($name: $type),*) -> postcard::Result<()> {
+        fn $method(self, $($name: $type),*) -> Written<()> {
             self.postcard.$method($($name),*)
         }
     )*};
@@ -73,7 +52,7 @@ macro_rules! containers {
         type $part = Self;
 
         #[inline]
-        fn $method(self, $($name: $type),*) -> postcard::Result<Self> {
+        fn $method(self, $($name: $type),*) -> Written<Self> {
             self.postcard.$method($($name),*)?;
             Ok(self)
         }
@@ -82,7 +61,7 @@ macro_rules! containers {
 
 impl ser::Serializer for &mut Writer<'_> {
     type Ok = ();
-    type Error = postcard::Error;
+    type Error = postcard::WriteError;
 
     leaves! {
         serialize_bool(value: bool); serialize_char(value: char);
@@ -107,17 +86,13 @@ impl ser::Serializer for &mut Writer<'_> {
     }
 
     #[inline]
-    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> postcard::Result<()> {
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Written<()> {
         self.postcard.serialize_some(&())?;
         value.serialize(self)
     }
 
     #[inline]
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(
-        self,
-        _: Name,
-        value: &T,
-    ) -> postcard::Result<()> {
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: Name, value: &T) -> Written<()> {
         value.serialize(self)
     }
 
@@ -128,12 +103,12 @@ impl ser::Serializer for &mut Writer<'_> {
         index: u32,
         variant: Name,
         value: &T,
-    ) -> postcard::Result<()> {
+    ) -> Written<()> {
         self.postcard.serialize_unit_variant(name, index, variant)?;
         value.serialize(self)
     }
 
-    fn collect_str<T: std::fmt::Display + ?Sized>(self, value: &T) -> postcard::Result<()> {
+    fn collect_str<T: std::fmt::Display + ?Sized>(self, value: &T) -> Written<()> {
         self.postcard.collect_str(value)
     }
 
@@ -146,20 +121,20 @@ macro_rules! parts {
     ($($part:ident: $($method:ident($($key:ty)?))* $(, $skip:ident)?;)*) => {$(
         impl ser::$part for &mut Writer<'_> {
             type Ok = ();
-            type Error = postcard::Error;
+            type Error = postcard::WriteError;
 
             $(#[inline]
-            fn $method<T: Serialize + ?Sized>(&mut self, $(_: $key,)? value: &T) -> postcard::Result<()> {
+            fn $method<T: Serialize + ?Sized>(&mut self, $(_: $key,)? value: &T) -> Written<()> {
                 value.serialize(&mut **self)
             })*
 
-            $(fn $skip(&mut self, field: Name) -> postcard::Result<()> {
+            $(fn $skip(&mut self, field: Name) -> Written<()> {
                 self.skipped = Some(field);
-                Err(postcard::Error::WontImplement)
+                Err(ser::Error::custom(field))
             })?
 
             #[inline]
-            fn end(self) -> postcard::Result<()> {
+            fn end(self) -> Written<()> {
                 Ok(())
             }
         }

@@ -6,6 +6,7 @@ use std::{cell::Cell, collections::BTreeMap};
 
 use parking_lot::RwLock;
 use purlin_core::Fnv1a;
+use purlin_core::postcard;
 use serde::de::DeserializeOwned;
 
 use crate::shape::{probe::shape_of, tree::Shape};
@@ -66,8 +67,7 @@ impl Signature {
         let known = TABLE.read().by_type.get(&id).copied();
         let signature = known.unwrap_or_else(|| {
             let [value, reply] = probe();
-            let encoded =
-                postcard::to_stdvec(&(&value.0, &reply.0)).expect("a shape is plain data");
+            let encoded = postcard::to_vec(&(&value.0, &reply.0)).expect("a shape is plain data");
             let own = Self::new((value.0, reply.0), value.1 || reply.1, encoded);
             let mut table = TABLE.write();
             let own = *table.by_type.entry(id).or_insert_with(|| Box::leak(Box::new(own)));

@@ -7,6 +7,7 @@ use std::{
 };
 
 use proptest::prelude::*;
+use purlin_core::postcard;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::shape::*;
@@ -240,7 +241,7 @@ fn the_encoding_is_fixed() {
 #[test]
 fn postcard_that_ends_with_a_forwarded_value_has_no_trailer() {
     let forwarded = written::<_, ()>(&transfer());
-    let bytes = postcard::to_stdvec(&forwarded).unwrap();
+    let bytes = postcard::to_vec(&forwarded).unwrap();
     assert_eq!(
         read(&bytes, Signature::of::<Vec<u8>, ()>(), true),
         Ok((forwarded, ReplyForm::Postcard))
@@ -271,7 +272,7 @@ proptest! {
         assert_survives(&value);
         let bytes = written::<_, ()>(&value);
         let postcard = &bytes[..Trailer::of(&bytes).unwrap().postcard_bytes];
-        prop_assert_eq!(postcard, postcard::to_stdvec(&value).unwrap());
+        prop_assert_eq!(postcard, postcard::to_vec(&value).unwrap());
     }
 
     #[test]

@@ -7,6 +7,7 @@
 //! Numbers are little-endian. Bytes without a trailer are the postcard of an earlier release. That postcard may end
 //! with a value that has a trailer, but then the length does not fit.
 
+use purlin_core::postcard;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::shape::{

@@ -13,6 +13,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use purlin_core::postcard;
 use purlin_core::{Advice, Clock, Deadline, Incarnation, Outcome, TraceContext, WallTime};
 use purlin_process::{
     AnyProcess, CallError, CastError, ConsumeRoute, Consumed, Context, Envelope, ExitReason,
@@ -1174,7 +1175,7 @@ async fn every_remote_call_gets_exactly_one_response() {
     let me = processes.node().incarnation;
     let to = Target::Id(probe.id());
     let route = Arc::new(RecordingRoute::default());
-    let two = postcard::to_stdvec(&Put(2)).unwrap();
+    let two = postcard::to_vec(&Put(2)).unwrap();
 
     processes.deliver(me, to, Put::KIND, &two, route.call(1)).unwrap();
     assert_eq!(route.answer(1).await, Ok(vec![2]));
@@ -1226,7 +1227,7 @@ async fn a_remote_caller_is_notified_when_the_callee_exits() {
     let probe = processes.spawn_remote::<Probe>(args, SpawnOptions::default()).await.unwrap();
     let route = Arc::new(RecordingRoute::default());
     let me = processes.node().incarnation;
-    let payload = postcard::to_stdvec(&Put(1)).unwrap();
+    let payload = postcard::to_vec(&Put(1)).unwrap();
     let _release = stuck(&probe).await;
     let to = Target::Id(probe.id());
     processes.deliver(me, to, Put::KIND, &payload, route.call(1)).unwrap();

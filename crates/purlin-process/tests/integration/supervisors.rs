@@ -37,8 +37,7 @@ impl Server for Worker {
     type Args = WorkerArgs;
 
     async fn init(args: WorkerArgs, _ctx: &mut Context<Self>) -> Result<Self, ExitReason> {
-        let left =
-            args.fails.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1));
+        let left = args.fails.try_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1));
         if left.is_ok() {
             return Err(ExitReason::failed("not yet"));
         }

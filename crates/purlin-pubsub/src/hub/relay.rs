@@ -12,6 +12,7 @@ use std::{
 };
 
 use parking_lot::{Mutex, RwLock};
+use purlin_core::postcard;
 use purlin_core::{Instant, NodeId};
 use tokio::sync::Notify;
 

@@ -6,6 +6,7 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
+use purlin_core::postcard;
 use purlin_core::{Incarnation, Instant, NodeId};
 use serde::{Deserialize, Serialize};
 

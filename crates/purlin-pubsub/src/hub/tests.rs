@@ -1,6 +1,7 @@
 use std::{collections::VecDeque, num::NonZeroUsize, time::Duration};
 
 use futures_util::{StreamExt, future::BoxFuture};
+use purlin_core::postcard;
 use purlin_core::{Incarnation, NodeName, SystemClock};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -611,7 +612,7 @@ const REORDERED: Reordered<i64> = Reordered { to: 2, from: 1, cents: 501 };
 
 #[tokio::test]
 async fn a_typed_message_keeps_its_meaning_in_another_release_or_is_refused() {
-    assert_eq!(typed(&TRANSFER).payload(), &postcard::to_stdvec(&TRANSFER).unwrap());
+    assert_eq!(typed(&TRANSFER).payload(), &postcard::to_vec(&TRANSFER).unwrap());
     assert_eq!(read_as(typed(&TRANSFER)).await, Ok(REORDERED));
     assert_eq!(read_as(typed(&REORDERED)).await, Ok(TRANSFER));
     let error = read_as::<Reordered<u8>>(typed(&TRANSFER)).await.unwrap_err();

@@ -16,6 +16,7 @@ use std::{
     time::Duration,
 };
 
+use purlin_core::postcard;
 use purlin_core::{Instant, NodeId};
 use serde::{Deserialize, Serialize};
 

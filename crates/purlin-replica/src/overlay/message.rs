@@ -4,6 +4,7 @@
 //! release that has the overlay. Kinds are only ever appended.
 
 use purlin_core::hlc::NodeTag;
+use purlin_core::postcard;
 use serde::{Deserialize, Serialize};
 
 use super::{interests::MemberInterest, tallies::Tally};

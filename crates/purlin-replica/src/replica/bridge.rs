@@ -13,6 +13,7 @@ mod saved;
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
 use bytes::Bytes;
+use purlin_core::postcard;
 use purlin_core::{Incarnation, Instant, NodeId, NodeName, hlc::NodeTag};
 use purlin_crdt::{CausalContext, DotLookup as _, DotStore as _, Dots, store::dots_of};
 use serde::{Deserialize, Serialize};
@@ -319,7 +320,7 @@ fn bucket(slot: &Slot) -> usize {
 }
 
 fn encode(message: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(message).expect("every sequence in a message has a length")
+    postcard::to_vec(message).expect("every sequence in a message has a length")
 }
 
 fn decode<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Result<T, String> {

@@ -1,5 +1,6 @@
 //! What the [overlay](crate::overlay) reads from a replica and changes in it.
 
+use purlin_core::postcard;
 use purlin_core::{Fnv1a, Instant, NodeId};
 
 use super::{Output, Sync};

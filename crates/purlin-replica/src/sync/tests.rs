@@ -482,8 +482,8 @@ fn a_counter_never_wraps() {
         refused.to_string(),
         format!("adding 1 to this node's count of {} overflows 64 bits", i64::MAX)
     );
-    for n in 0..2 {
-        let cell = cluster.nodes[n].sync.store().get(&slot("k")).unwrap();
+    for node in &cluster.nodes[..2] {
+        let cell = node.sync.store().get(&slot("k")).unwrap();
         assert_eq!(cell.count(), 2 * i128::from(i64::MAX));
     }
 }

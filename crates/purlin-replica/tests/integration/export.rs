@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use purlin_core::postcard;
 use purlin_fixtures::until;
 use purlin_replica::{ExportedEntry, Kind, Wins};
 
@@ -30,7 +31,7 @@ async fn an_import_reproduces_every_kind_on_all_nodes() {
     b.set.append_text("mixed", "z").unwrap();
     connect_all(&[&a, &b]);
     until("both nodes converge", || a.set.export() == b.set.export()).await;
-    let backup = postcard::to_stdvec(&a.set.export()).unwrap();
+    let backup = postcard::to_vec(&a.set.export()).unwrap();
     let backup: Vec<ExportedEntry> = postcard::from_bytes(&backup).unwrap();
 
     // The new cluster reuses the names and incarnations of the old one.
@@ -67,9 +68,9 @@ async fn totals_beyond_64_bits_are_imported_and_keep_counting() {
     connect_all(&[&a, &b]);
     let total = 3 * full;
     let entries = [
-        postcard::to_stdvec(&("counter", vec![(3_u8, -total)])),
-        postcard::to_stdvec(&("grow", vec![(6_u8, total.unsigned_abs())])),
-        postcard::to_stdvec(&("resettable", vec![(7_u8, total)])),
+        postcard::to_vec(&("counter", vec![(3_u8, -total)])),
+        postcard::to_vec(&("grow", vec![(6_u8, total.unsigned_abs())])),
+        postcard::to_vec(&("resettable", vec![(7_u8, total)])),
     ]
     .map(|it| postcard::from_bytes::<ExportedEntry>(&it.unwrap()).unwrap());
     for entry in entries.iter().chain(&entries) {
@@ -89,7 +90,7 @@ async fn totals_beyond_64_bits_are_imported_and_keep_counting() {
 async fn an_oversized_counter_leaves_the_key_unchanged() {
     let a = node("a", 1).await;
     a.set.add("k", 1).unwrap();
-    let bytes = postcard::to_stdvec(&("k", vec![(3_u8, i128::MAX)])).unwrap();
+    let bytes = postcard::to_vec(&("k", vec![(3_u8, i128::MAX)])).unwrap();
     assert!(a.set.import(&postcard::from_bytes(&bytes).unwrap()).is_err());
     assert_eq!(a.set.read("k").unwrap().count(), 1);
 }
@@ -97,7 +98,7 @@ async fn an_oversized_counter_leaves_the_key_unchanged() {
 #[tokio::test]
 async fn a_text_that_a_join_has_grown_beyond_the_limit_is_imported() {
     let (a, b, text) = (node("a", 1).await, node("b", 1).await, "é€".repeat(300_000));
-    let bytes = postcard::to_stdvec(&("k", vec![(0_u8, &text)])).unwrap();
+    let bytes = postcard::to_vec(&("k", vec![(0_u8, &text)])).unwrap();
     assert!(a.set.import(&postcard::from_bytes(&bytes).unwrap()).unwrap());
     connect_all(&[&a, &b]);
     until("the text is replicated", || b.set.text(b"k") == text).await;

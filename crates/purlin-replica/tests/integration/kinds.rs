@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use purlin_core::postcard;
 use purlin_core::{Hlc, Incarnation, NodeId, NodeName, WallTime, hlc::NodeTag};
 use purlin_crdt::{
     Delta, DotSet, DwFlag, EwFlag, GCounter, Lattice as _, ResettableCounter, Text, TextStore,
@@ -164,7 +165,7 @@ impl Replica {
 
     fn take(&mut self, update: Option<&Update>, model_delta: &ModelDelta) {
         if let Some(update) = update {
-            let bytes = postcard::to_stdvec(update).unwrap();
+            let bytes = postcard::to_vec(update).unwrap();
             self.store.join(&postcard::from_bytes(&bytes).unwrap());
         }
         let model = &mut self.model;
@@ -244,7 +245,7 @@ proptest! {
         }
         // Every cell survives an encoding round trip.
         for (slot, cell) in entries(&replicas[0].store) {
-            let bytes = postcard::to_stdvec(&cell).unwrap();
+            let bytes = postcard::to_vec(&cell).unwrap();
             prop_assert_eq!(postcard::from_bytes::<Cell>(&bytes).unwrap(), cell, "{:?}", slot);
         }
     }
@@ -252,7 +253,7 @@ proptest! {
     #[test]
     fn random_bytes_are_refused_or_decode_to_a_canonical_cell(bytes in prop::collection::vec(prop_oneof![0..14_u8, any::<u8>()], 0..60)) {
         if let Ok(cell) = postcard::from_bytes::<Cell>(&bytes) {
-            let again = postcard::to_stdvec(&cell).unwrap();
+            let again = postcard::to_vec(&cell).unwrap();
             prop_assert_eq!(postcard::from_bytes::<Cell>(&again).unwrap(), cell.clone());
             let _read = (cell.bytes(), cell.writers(), cell.text().map(ToString::to_string));
         }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use purlin::host::cut::Omission;
 #[cfg(feature = "programs")]
 use purlin::{programs::programs::StoredSpec, supervisor::placement::Constraints};
+use purlin_core::postcard;
 use purlin_replica::{ExportedEntry, collection::entry_of};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -308,7 +309,7 @@ pub(crate) fn decode_records(mut batch: Bytes) -> Result<Vec<Record>, FormatErro
 }
 
 fn put_record(record: &Record, into: &mut Vec<u8>) {
-    put_frame(&postcard::to_stdvec(record).expect("a record is plain data"), into);
+    put_frame(&postcard::to_vec(record).expect("a record is plain data"), into);
 }
 
 fn put_frame(frame: &[u8], into: &mut Vec<u8>) {
@@ -367,8 +368,7 @@ mod tests {
     #[test]
     fn a_batch_that_begins_inside_a_set_is_marked() {
         let element = |name: &str, number: u32| {
-            let bytes =
-                postcard::to_stdvec(&(format!("{name}\0s{number:05}"), [0_u8; 0].as_slice()));
+            let bytes = postcard::to_vec(&(format!("{name}\0s{number:05}"), [0_u8; 0].as_slice()));
             Record::Crdt(postcard::from_bytes(&bytes.unwrap()).unwrap())
         };
         let sets = [("a", 2_000), ("b", 1_500)].into_iter();
@@ -383,7 +383,7 @@ mod tests {
     #[test]
     fn the_encoding_of_a_page_is_fixed() {
         let page = Record::Part { capability: "a".to_owned(), version: 2, bytes: "xy".into() };
-        assert_eq!(postcard::to_stdvec(&page).unwrap(), b"\x06\x01a\x02\x02xy");
+        assert_eq!(postcard::to_vec(&page).unwrap(), b"\x06\x01a\x02\x02xy");
     }
 
     #[test]

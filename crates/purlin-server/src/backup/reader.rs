@@ -7,6 +7,7 @@ use purlin::host::{
     contents::{Contents, Edit},
     selection::matches,
 };
+use purlin_core::postcard;
 
 use super::format::{
     BATCH_BYTES, Backup, BackupCounts, BackupSummary, FormatError, LENGTH_BYTES, Record,

@@ -252,7 +252,7 @@ impl EventsRun<'_> {
     fn observe(&mut self) {
         for host in &self.hosts {
             let Some(status) = status(self.world, host) else { continue };
-            let installed = Some(status.log).filter(|_| status.snapshots_installed > 0);
+            let installed = (status.snapshots_installed > 0).then_some(status.log);
             for (what, index) in [
                 ("checkpoints", status.snapshot),
                 ("purges", status.purged),

@@ -111,7 +111,7 @@ fn write(world: &mut World, name: &str, acknowledged: &Arc<Mutex<Acknowledged>>,
     let (keys, sizes) = (Arc::clone(&acknowledged), rng.fork());
     world.spawn(name, async move |node: Node| {
         let incarnation = node.id().incarnation;
-        for n in 0_u64.. {
+        for n in 0..u64::MAX {
             // Overwrite 64 keys per incarnation, which keeps the state at a few hundred keys.
             let key = format!("{host}/{incarnation}/{}", n % 64);
             let value = vec![b'x'; rng.below(1_200)];
@@ -125,7 +125,7 @@ fn write(world: &mut World, name: &str, acknowledged: &Arc<Mutex<Acknowledged>>,
     });
     world.spawn(name, async move |node: Node| {
         let (kv, mut rng) = (node.kv().expect("there are voters"), sizes);
-        for n in 0_u64.. {
+        for n in 0..u64::MAX {
             let key = format!("{}/{}", node.id(), n % 64);
             if kv.put(&key, vec![b'x'; rng.below(600)]).await.is_ok() {
                 keys.lock().keys.insert(key);

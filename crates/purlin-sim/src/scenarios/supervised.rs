@@ -32,6 +32,7 @@ use purlin::{
     },
 };
 use purlin_core::Rng;
+use purlin_core::postcard;
 
 use super::{
     Scenario,

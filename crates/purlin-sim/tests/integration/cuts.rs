@@ -137,7 +137,7 @@ fn another(than: &str) -> &'static str {
 fn no_cut_has_an_effect_without_its_cause_while_nodes_fail() {
     let (mut world, seen) = (with_groups(), Arc::new(Mutex::new(Vec::new())));
     world.spawn("a", async |node| {
-        for number in 1.. {
+        for number in 1..u64::MAX {
             send::<Greatest>(&node, "cause", number).await;
             send::<Greatest>(&node, "effect", number).await;
         }

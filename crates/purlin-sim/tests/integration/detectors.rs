@@ -244,7 +244,7 @@ fn one_failing_method_is_a_gray_failure_despite_healthy_traffic() -> Result<(), 
         world.at("c", |node| node.rpc().serve(method, handler).unwrap());
     }
     world.spawn("a", async |node| {
-        for n in 0.. {
+        for n in 0..u32::MAX {
             let (method, fails) = if n % 10 == 0 { (PAY, n < 160) } else { (LIST, false) };
             node.rpc().call(&"c".parse().unwrap(), method, &fails, secs(1)).await.ok();
             tokio::time::sleep(ms(40)).await;

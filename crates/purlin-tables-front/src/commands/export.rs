@@ -46,7 +46,7 @@ pub(super) async fn export(
     let (path, export) = (&args.file, Export { client, args, table: &table, format });
     if path == Path::new("-") {
         // The bar would be drawn between the rows.
-        let progress = Some(progress).filter(|_| !output.is_terminal());
+        let progress = (!output.is_terminal()).then_some(progress);
         let on_page = |rows| progress.iter().for_each(|it| it.inc(rows));
         let mut print = |line: &str| match format.is_json() {
             true => output.json_text(line),

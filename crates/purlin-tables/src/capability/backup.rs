@@ -10,6 +10,7 @@ use std::{
 };
 
 use futures_util::stream;
+use purlin_core::postcard;
 use purlin_host::{
     BackupError, BackupPart, BoxFuture, Host, Page, Pages,
     cut::{Pinning, Source},

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use purlin_core::postcard;
 use purlin_host::{
     Page,
     contents::{Contents, Edit},

@@ -1,6 +1,7 @@
 //! The log of recent changes, which watches and backups read.
 
 use bytes::Bytes;
+use purlin_core::postcard;
 use purlin_rows::Rows;
 use serde::{Deserialize, Serialize};
 

@@ -15,6 +15,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use purlin_core::postcard;
 use purlin_core::text::{Nearness, nearest};
 use purlin_rows::{Range, Rows};
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
 
 use purlin_core::Rng;
+use purlin_core::postcard;
 
 use super::*;
 use crate::{ChangeKind, Comparison, IndexState, Json, query::condition, value::Object};

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use purlin_backend::{Deferred, FirstUse, StoreError};
+use purlin_core::postcard;
 use purlin_host::{
     BoxFuture,
     cut::{Cut, Participant, Pinned, Round, Source as BackupSource, Void},

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use purlin_backend::StoreError;
+use purlin_core::postcard;
 use purlin_core::{Clock, watch};
 use purlin_host::DataDir;
 use purlin_rows::{Checkpoint, Fault, Label, RowFile, Rows, Scrub};

@@ -9,6 +9,7 @@ use purlin_backend::{
 };
 use purlin_consensus::{DiskMachine, Effects, Meta, OnDisk, ReadError, Rows, machine::QueryReply};
 use purlin_core::invariants::Violations;
+use purlin_core::postcard;
 
 use super::{Consistency, Freshness, is_news};
 use crate::{

@@ -187,9 +187,7 @@ impl Retries {
         is_ok: bool,
     ) -> Result<Option<Written>, TableError> {
         let (failure, is_unreachable) = match attempt.failure.take() {
-            Some(error) => {
-                (Some(error.clone()).filter(|_| is_ok), matches!(error, TableError::Store(_)))
-            }
+            Some(error) => (is_ok.then_some(error.clone()), matches!(error, TableError::Store(_))),
             None => (None, false),
         };
         // After a failure the reads are only validated, because a stale one may have caused it.

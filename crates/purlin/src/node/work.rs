@@ -30,7 +30,6 @@ impl Node {
 
     /// Returns [`Node::jobs`] if this node, or an alive member that shares its store, has used it.
     /// Use it to read jobs without creating a store. Members have one second to reply.
-    #[must_use]
     pub fn jobs_if_used(&self) -> BoxFuture<'_, Option<&Work>> {
         self.built_in::<WorkCapability>().if_used()
     }

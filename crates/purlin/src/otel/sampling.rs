@@ -126,7 +126,7 @@ impl Sampling {
         self.budget.load(Relaxed) > 0
             && (self.threshold.load(Relaxed) == ALL || is_drawn())
             && may_start()
-            && self.budget.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
+            && self.budget.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
     }
 
     /// Compares the same bits as the `traceidratio` sampler of other OpenTelemetry programs.

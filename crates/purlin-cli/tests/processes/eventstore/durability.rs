@@ -146,7 +146,7 @@ fn killing_random_nodes_under_load_loses_no_acknowledged_event() {
 /// version that it has reached, so a lost event stops it.
 async fn write(url: String, writer: u16, acknowledged: Acknowledged) {
     let client = Client::builder([url]).build().unwrap();
-    for version in 0_u64.. {
+    for version in 0..u64::MAX {
         let id = format!("{writer}-{version}");
         let event = EventInput::new("Counted", "{}").stream(writer.to_string()).id(&id);
         let request = AppendRequest::new([event]).expect(version);

@@ -104,7 +104,7 @@ impl Bank {
 }
 
 async fn transfer_for_ever(client: Client, number: u16, acknowledged: Acknowledged) {
-    for count in 0_u64.. {
+    for count in 0..u64::MAX {
         let id = format!("{number}-{count}");
         match transfer(&client, &id).await {
             Ok(()) => drop(acknowledged.lock().unwrap().insert(id)),

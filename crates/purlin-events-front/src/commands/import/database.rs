@@ -263,7 +263,7 @@ impl<'a> Import<'a> {
             return Ok(());
         }
         let links = format!("{} became tags link:STREAM", count(self.links, "link"));
-        let links = Some(links).filter(|_| self.links > 0);
+        let links = (self.links > 0).then_some(links);
         let subscriptions = self.subscriptions.iter().map(Carried::line);
         let mut lines = links.into_iter().chain(subscriptions).chain(omitted.lines());
         lines.try_for_each(|line| output.line(&output.sanitize(&line)))

@@ -1,5 +1,6 @@
 //! Reads a value by its names. It fails instead of dropping a value, rounding a number or reinterpreting bytes.
 
+use purlin_core::postcard;
 use serde::de::{
     DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, Error as _, IgnoredAny, MapAccess,
     SeqAccess, Unexpected, VariantAccess, Visitor,
