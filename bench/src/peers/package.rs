@@ -9,7 +9,7 @@ use crate::failure::Failure;
 use crate::harness::{Harness, install};
 
 /// Restate's SDK and graphile-worker need a newer Node.js than Debian has.
-const NODE: &str = "nodejs=22.22.3";
+const NODE: &str = "nodejs=26.10.0";
 
 /// Builds the Rust package in `bench/NAME`, and returns the command that runs it.
 pub(crate) fn cargo(harness: &Harness, name: &str) -> Result<Command, Failure> {
