@@ -64,6 +64,8 @@ impl Render<'_> {
             Type::DynTrait(it) => {
                 format!("dyn {}", joined(it.traits.iter().map(|it| self.path(&it.trait_)), " + "))
             }
+            // `Infallible` is an alias of `!`, and the releases recorded the type by that name.
+            Type::Primitive(name) if name == "never" => "Infallible".to_owned(),
             Type::Generic(name) | Type::Primitive(name) => name.clone(),
             Type::FunctionPointer(pointer) => format!("fn{}", self.signature(&pointer.sig)),
             Type::Tuple(types) => format!("({})", joined(types.iter().map(|it| self.of(it)), ", ")),
