@@ -65,6 +65,9 @@ fn libraries(root: &Path) -> Result<String, Failure> {
     let dir = root.with_file_name("shlibdeps");
     write(&dir.join("debian/control"), "Source: purlin\n")?;
     let mut command = Command::new("dpkg-shlibdeps");
+    // The package runs with the distribution's libraries. Those of a compiler in /opt belong to no package.
+    let triplet = capture(Command::new("dpkg-architecture").arg("-qDEB_HOST_MULTIARCH"))?;
+    command.arg(format!("-l/usr/lib/{}", triplet.trim()));
     let printed = capture(command.arg("-O").arg(root.join("usr/bin/purlin")).current_dir(&dir))?;
     let libraries = printed.trim().strip_prefix("shlibs:Depends=");
     libraries.map(str::to_owned).ok_or_else(|| Failure::new("dpkg-shlibdeps found no library"))
