@@ -9,6 +9,7 @@
 //! - `input`, `upload`, `compare`: the steps of a restore
 
 mod compare;
+mod federation;
 mod file;
 mod input;
 mod omitted;

@@ -43,6 +43,8 @@ pub struct Tally {
     pub counts: BTreeMap<&'static str, u64>,
     /// The number of digested items, and the sum of their hashes. It does not depend on their order.
     pub digest: (u64, u64),
+    /// The items that the part names and that other backups have, each with its owner.
+    pub elsewhere: Vec<(String, String)>,
     /// The hash of each listed item, and whether a restored cluster must have it.
     listed: Vec<(u64, bool)>,
 }
@@ -54,10 +56,11 @@ impl Contents {
     }
 
     pub fn add(&mut self, other: Self) {
-        for (name, Tally { counts, digest, listed }) in other.0 {
+        for (name, Tally { counts, digest, elsewhere, listed }) in other.0 {
             let own = self.0.entry(name).or_default();
             counts.into_iter().for_each(|(noun, count)| own.count(noun, count));
             own.digest = (own.digest.0 + digest.0, own.digest.1.wrapping_add(digest.1));
+            own.elsewhere.extend(elsewhere);
             own.listed.extend(listed);
         }
     }

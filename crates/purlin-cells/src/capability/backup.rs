@@ -2,7 +2,7 @@
 //! is the id of the federation and a [`Piece`], in CBOR: format 1.
 //!
 //! Other cells have later copies of most of this. So a restore into the same federation brings back only the
-//! exports and the tenants that no longer exist, and merges the CRDTs.
+//! exports and tenants that no longer exist, and merges the CRDTs.
 
 mod export;
 mod tenant;
@@ -47,6 +47,7 @@ const PREFIX: &str = "cells/";
 const EXPORTS: &str = "cells/_exports";
 pub(crate) const GLOBAL: &str = "cells/_global";
 pub(super) const CRDTS: &str = "cells/_crdts";
+const HOMES: &str = "cells/_homes";
 const FORMAT: u32 = 1;
 const WITHIN: Duration = Duration::from_secs(15);
 /// Follows the name of the cell in its claim of the global keys, until it has written the last one.
@@ -71,6 +72,9 @@ enum Piece {
     /// CRDTs, as a page of [`bridge::save`].
     #[n(4)]
     Crdts(#[n(0)] ByteVec),
+    /// Tenants without a copy in this backup, each with its home. A restore names those that no backup has brought back.
+    #[n(5)]
+    Homes(#[n(0)] Vec<(String, String)>),
 }
 
 #[derive(Debug)]
@@ -98,6 +102,7 @@ pub fn read_page(page: Page, edit: &Edit, contents: &mut Contents) -> Result<Opt
         Piece::Tenant(tenant, ..) | Piece::Keys(Some(tenant), ..) => part_of(tenant),
         Piece::Keys(None, ..) => GLOBAL.to_owned(),
         Piece::Values(_) | Piece::Crdts(_) => CRDTS.to_owned(),
+        Piece::Homes(_) => HOMES.to_owned(),
     };
     let Some(tally) = edit.target(&part).map(|part| contents.of(&part)) else { return Ok(None) };
     match piece {
@@ -113,9 +118,18 @@ pub fn read_page(page: Page, edit: &Edit, contents: &mut Contents) -> Result<Opt
             list_crdts(entries.iter().filter_map(|it| postcard::from_bytes(it).ok()), tally)
         }
         Piece::Crdts(saved) => list_crdts(bridge::saved_values(&saved).into_iter(), tally),
-        Piece::Export(_) => {}
+        Piece::Export(export) => {
+            let export = as_restored(export);
+            tally.list(wire::encode(&export), export != Export::tenants());
+        }
+        Piece::Homes(homes) => tally.elsewhere.extend(homes),
     }
     Ok(Some(page))
+}
+
+/// The restores of all cells need to hand tenants over, so that export loses its pause.
+fn as_restored(export: Export) -> Export {
+    Export { is_paused: export.is_paused && export.kind != Kind::Tenants, ..export }
 }
 
 fn list_crdts(entries: impl Iterator<Item = ExportedEntry>, tally: &mut Tally) {
@@ -142,17 +156,16 @@ impl Part {
         piece: Piece,
         restore: Option<&restoring::Record>,
     ) -> Result<(), CellError> {
+        if matches!(piece, Piece::Homes(_)) {
+            return Ok(());
+        }
         Box::pin(self.close_federation(federation, restore)).await?;
         // Programs of release 0.1.2 rely on the numbers after the restore of its backups.
         if matches!(piece, Piece::Tenant(.., Some(_)) | Piece::Keys(None, _, Some(_))) {
             Box::pin(self.raise_numbers(federation)).await?;
         }
         match piece {
-            Piece::Export(mut export) => {
-                // The restores of all cells need to hand tenants over.
-                export.is_paused &= export.kind != Kind::Tenants;
-                self.cells.export(export).await
-            }
+            Piece::Export(export) => Box::pin(self.restore_export(as_restored(export))).await,
             Piece::Tenant(tenant, standbys, has_end, age) => {
                 let end = if has_end.is_some() {
                     End::Page
@@ -188,8 +201,19 @@ impl Part {
                 let entries = entries.map_err(|it| CellError::Invalid(it.to_string()))?;
                 Box::pin(self.restore_values(federation, entries, restore)).await
             }
-            Piece::Keys(None, ..) | Piece::Values(_) => Ok(()),
+            Piece::Keys(None, ..) | Piece::Values(_) | Piece::Homes(_) => Ok(()),
         }
+    }
+
+    /// Keeps a present declaration. It is later than the backup's, and may keep data from a cell on purpose.
+    async fn restore_export(&self, export: Export) -> Result<(), CellError> {
+        let present = self.cells.request::<Inventory>(Request::Inventory).await?.exports;
+        let mut declared =
+            present.into_iter().map(as_restored).filter(|it| *it != Export::tenants());
+        if declared.any(|it| it.overlaps(&export)) {
+            return Ok(());
+        }
+        self.cells.export(export).await
     }
 
     /// Makes the epochs and versions of a new federation differ from those that the lost one has issued after the backup.

@@ -26,6 +26,7 @@ use serde_json::json;
 use super::{
     check_selected,
     compare::{Differences, compare, kind_of},
+    federation,
     input::Input,
     is_unknown_parameter, omitted, on_node_with_all_data, read_passphrase, report,
     upload::Upload,
@@ -37,7 +38,7 @@ const STEP_WITHIN: Duration = Duration::from_secs(90);
 /// The number of failed records that are listed with their reason.
 const FAILURES_SHOWN: usize = 100;
 const PROGRAMS: &str = "programs";
-const CELL_PARTS: [&str; 2] = ["cells/_exports", "cells/_crdts"];
+const CELL_PARTS: [&str; 2] = [federation::EXPORTS, "cells/_crdts"];
 
 /// A verified file, and what is restored of it.
 struct Plan {
@@ -64,6 +65,7 @@ pub(crate) async fn restore(
         return check(&plan, output);
     }
     plan.check_cell(&Client::new(global)?).await?;
+    let exports = federation::exports(&Client::new(global)?, &plan.backup).await;
     let origin = origin_client(global, args, &plan.backup.summary).await?;
     let (node, begun) =
         on_node_with_all_data(&Client::new(global)?, async |node| plan.begin(node, args).await)
@@ -81,6 +83,7 @@ pub(crate) async fn restore(
         failed: BTreeMap::new(),
     };
     let merged = Box::pin(plan.run(&mut upload, args, output)).await;
+    federation::note_added(&exports, &federation::exports(&node, &plan.backup).await, output);
     let failures = Vec::from_iter(upload.failed.iter().chain(&upload.report.failed));
     if plan.targets.only.is_empty() {
         for cluster in [Some(&node), origin.as_ref()].into_iter().flatten() {
@@ -296,7 +299,9 @@ impl Plan {
         if args.overwrite && self.targets.has("crdts") {
             note_kept_crdts(node, backup, output).await;
         }
-        for (part, difference) in merged.iter().take(FAILURES_SHOWN) {
+        let mut kept = merged.clone();
+        federation::note_absent(node, backup, &mut kept, output).await;
+        for (part, difference) in kept.iter().take(FAILURES_SHOWN) {
             let cause = match part.as_str() {
                 "cells/_crdts" => "is merged with the other values of the federation",
                 _ => "has kept its state from before this restore",

@@ -171,3 +171,63 @@ fn a_restore_undoes_no_later_change_of_an_exported_flag() {
     new.expect_exit(0, &format!("--cluster us restore {}", files[1]));
     check(&new);
 }
+
+/// Runs a restore that must succeed, and returns its notes.
+fn restore_notes(user: &Sandbox, line: &str) -> String {
+    let output = user.run(&Vec::from_iter(line.split(' ')));
+    let notes = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(output.status.success(), "{line}: {notes}");
+    notes
+}
+
+#[test]
+fn a_restore_widens_no_export_and_names_those_that_it_adds() {
+    let user = Sandbox::new();
+    let _up = start(&user, 3, 1);
+    for line in [
+        "cells export crdt:cells/",
+        "cells export flags",
+        "cells export topics:p/**",
+        "backup eu.purlin",
+        "cells export crdt:cells/ --cells us",
+        "cells unexport flags",
+        "cells export flags:web",
+        "cells unexport topics:p/**",
+    ] {
+        user.expect_exit(0, line);
+    }
+    let notes = restore_notes(&user, "restore eu.purlin --overwrite");
+    assert!(notes.contains("declared the export topics:p/** for all cells"), "{notes}");
+    assert!(notes.contains("cells/_exports has kept its state from before this restore: 2 of"));
+    let status = user.json("cells ls");
+    let exports = status["exports"].as_array().unwrap().iter();
+    let exports = Vec::from_iter(exports.map(|it| format!("{} {}", it["name"], it["cells"])));
+    assert_eq!(
+        exports.join(", ").replace('"', ""),
+        "crdt:cells/ [us], flags:web [], tenants [], topics:p/** []"
+    );
+}
+
+#[test]
+fn a_restore_names_the_tenants_without_a_home_and_takes_a_standby_copy_on_request() {
+    let user = Sandbox::new();
+    let _up = start(&user, 3, 1);
+    for (tenant, standby) in [("copied", "eu"), ("gone", "none"), ("kept", "none")] {
+        user.expect_exit(0, &format!("cells home {tenant} us --standby {standby}"));
+        user.expect_exit(0, &format!("cells put {tenant}/plan gold"));
+    }
+    user.wait_for_output("cells get copied/plan --copy", "gold");
+    user.expect_exit(0, "backup eu.purlin");
+    for tenant in ["copied", "gone"] {
+        user.expect_exit(0, &format!("cells remove {tenant} --yes-lose"));
+    }
+    wait_until("the tenants are removed", TIMEOUT, || {
+        (user.json("cells home")["tenants"].as_array()?.len() == 1).then_some(())
+    });
+    let notes = restore_notes(&user, "restore eu.purlin --overwrite");
+    assert!(notes.contains("at this backup: gone of us;"), "{notes}");
+    assert!(notes.contains("--only cells/copied") && !notes.contains("has kept"), "{notes}");
+    user.expect_exit(1, "cells get copied/plan");
+    user.expect_exit(0, "restore eu.purlin --only cells/copied");
+    assert_eq!(user.expect_exit(0, "cells get copied/plan"), "gold");
+}

@@ -1,13 +1,13 @@
 //! Reads a cell for a backup. The copies of tenants are read at the cut, and the global keys and CRDTs after it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use purlin_host::cut::{Cut, Source};
 use purlin_replica::replica::bridge;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    CRDTS, EXPORTS, GLOBAL, Part, Piece, part_of,
+    CRDTS, EXPORTS, GLOBAL, HOMES, Part, Piece, part_of,
     tenant::{Age, RESTORED},
 };
 use crate::{
@@ -56,6 +56,20 @@ async fn inventory(part: &Part) -> Result<Inventory, CellError> {
     }
 }
 
+/// Lists the tenants that are not `here`, as far as this cell knows them. A cell that reaches no other is still backed up.
+async fn homes_elsewhere(part: &Part, here: &BTreeSet<&str>) -> Vec<Piece> {
+    let (mut after, mut pieces) = (String::new(), Vec::new());
+    while let Ok(page) = part.cells.homes(None, Some(&after)).await
+        && let Some(last) = page.last()
+    {
+        after.clone_from(&last.tenant);
+        let others = page.into_iter().filter(|it| !here.contains(it.tenant.as_str()));
+        let others = Vec::from_iter(others.map(|it| (it.tenant, it.cell)));
+        pieces.extend((!others.is_empty()).then_some(Piece::Homes(others)));
+    }
+    pieces
+}
+
 impl Exporter {
     pub(super) async fn begin(part: &Part, source: &Source) -> Result<Self, CellError> {
         let Inventory { federation, exports, tenants, copies, closed } =
@@ -77,6 +91,12 @@ impl Exporter {
             }
             _ => homed.keys().map(|tenant| (tenant.clone(), None)).collect(),
         };
+        // Only a command of release 0.1.3 or later accepts a partial backup, and reads these pages.
+        if source.may_be_partial && federation != 0 && source.selection.has(HOMES) {
+            let here = BTreeSet::from_iter(saved.iter().map(|it| it.0.as_str()));
+            let pages = Box::pin(homes_elsewhere(part, &here)).await.into_iter();
+            steps.extend(pages.map(|it| (HOMES.to_owned(), Step::Piece(it))));
+        }
         let mut others = BTreeMap::from_iter(copies.into_iter().flatten().chain(homed));
         for (tenant, age) in saved {
             let standbys = others.remove(&tenant).unwrap_or_default();

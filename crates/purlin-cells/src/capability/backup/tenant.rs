@@ -98,6 +98,7 @@ impl Part {
         };
         // Without a last page, nothing would open the tenant again before the restore ends.
         let restore = restore.filter(|_| end == End::Page);
+        let is_named = restore.is_some_and(|it| it.pending.only == [part_of(tenant)]);
         match age {
             Some(age) if is_new => {
                 let cell = self.cells.name().unwrap_or_default().to_owned();
@@ -105,7 +106,7 @@ impl Part {
                 self.begin_newest(tenant, &standbys, own, home, restore).await
             }
             // The tenant was removed on purpose, or the backup of its home has a newer copy.
-            Some(Age { is_home: false, .. }) => Ok(Plan::Skip),
+            Some(Age { is_home: false, .. }) if !is_named => Ok(Plan::Skip),
             _ => {
                 self.begin_unless_used(
                     (federation, is_new),
