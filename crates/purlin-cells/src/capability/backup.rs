@@ -127,7 +127,7 @@ pub fn read_page(page: Page, edit: &Edit, contents: &mut Contents) -> Result<Opt
     Ok(Some(page))
 }
 
-/// The restores of all cells need to hand tenants over, so that export loses its pause.
+/// Removes the pause of the export `tenants`, because the restores of all cells hand tenants over.
 fn as_restored(export: Export) -> Export {
     Export { is_paused: export.is_paused && export.kind != Kind::Tenants, ..export }
 }
@@ -205,7 +205,7 @@ impl Part {
         }
     }
 
-    /// Keeps a present declaration. It is later than the backup's, and may keep data from a cell on purpose.
+    /// Declares `export`, unless one of the cell's exports overlaps it. That one is newer, and may exclude a cell on purpose.
     async fn restore_export(&self, export: Export) -> Result<(), CellError> {
         let present = self.cells.request::<Inventory>(Request::Inventory).await?.exports;
         let mut declared =
