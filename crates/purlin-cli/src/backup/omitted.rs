@@ -1,15 +1,18 @@
-//! Checks what the selection of a restore leaves out of the file.
+//! Checks what a selection leaves out of a backup or a restore.
 
-use purlin::host::{
-    contents::{Contents, Tally},
-    selection::{Selection, matches},
+use purlin::{
+    core::text::{Nearness, nearest},
+    host::{
+        contents::{Contents, Tally},
+        selection::{Selection, matches},
+    },
 };
 use purlin_command::output::count;
 use purlin_server::backup::Backup;
 
 const OUTBOX: &str = "_outbox";
 
-/// Whether the other functions can find anything. They need a further pass over the file.
+/// Whether [`skipped`] and [`outboxes`] can find anything. They need a further pass over the file.
 pub(super) fn needs_check(selection: &Selection) -> bool {
     selection.skip.iter().any(|it| is_named_by_user(it))
         || selection.only.iter().any(|it| it.starts_with("tables/"))
@@ -29,6 +32,15 @@ pub(super) fn skipped<'a>(
         all.summary.selection.is_some() || all.summary.missing.keys().any(|it| matches(it, pattern))
     };
     selection.skip.iter().filter(move |it| is_named_by_user(it) && !may_lack(it))
+}
+
+/// Names each `included` part that a pattern of `--skip` almost matches. A node does not say which parts it has skipped.
+pub(super) fn mistyped(selection: &Selection, included: &Contents) -> Vec<String> {
+    let describe = |pattern: &String| {
+        let near = nearest(pattern, included.0.keys(), Nearness::Edits(2))?;
+        Some(format!("the backup includes {near}, which --skip {pattern} does not match"))
+    };
+    selection.skip.iter().filter(|it| is_named_by_user(it)).filter_map(describe).collect()
 }
 
 /// Describes each outbox with rows that `selection` leaves out, although it has a table beside it.
@@ -51,6 +63,15 @@ pub(super) fn outboxes(selection: &Selection, all: &Contents) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_part_is_named_if_a_skipped_name_is_almost_its_own() {
+        let mut included = Contents::default();
+        included.of("tables/secrets");
+        let notes = |skip| mistyped(&Selection::parse(None, Some(skip)).unwrap(), &included);
+        assert!(notes("tables/secrest")[0].contains("includes tables/secrets"));
+        assert_eq!(notes("tables/logs"), [""; 0]);
+    }
 
     #[test]
     fn an_outbox_with_rows_is_named_if_only_the_tables_beside_it_are_selected() {

@@ -24,7 +24,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::{
     check_selected, download,
     file::{self, PartialFile},
-    is_unknown_parameter, on_node_with_all_data, read_passphrase, report,
+    is_unknown_parameter, omitted, on_node_with_all_data, read_passphrase, report,
     segments::SegmentWriter,
 };
 use crate::args::BackupArgs;
@@ -116,6 +116,7 @@ async fn take(
     };
     // An empty kind of part is no mistake, but a name that does not exist is.
     check_selected(selection.only.iter().filter(|it| it.contains('/')), &backup, "the cluster")?;
+    omitted::mistyped(&selection, &backup.contents).iter().for_each(|it| output.note(it));
     let is_partial = !backup.summary.missing.is_empty();
     let path = match target {
         Target::File(file) => commit(file, &args.file, is_partial).map_err(failed)?,
