@@ -84,7 +84,7 @@ impl Cells {
         Self { inner: inner.map(Arc::new), within: DEFAULT_WITHIN }
     }
 
-    fn inner(&self) -> Result<&Inner, CellError> {
+    pub(crate) fn inner(&self) -> Result<&Inner, CellError> {
         self.inner.as_deref().ok_or(CellError::Disabled)
     }
 

@@ -48,6 +48,8 @@ pub struct Record {
     pub description: String,
     /// The parts that are not complete. They are closed, except those that `skip` names too.
     pub pending: Selection,
+    /// The parts that the operator has named. Empty for all.
+    pub selected: Vec<String>,
     /// The parts that had data before the restore, and so cannot equal the backup.
     pub merged: Vec<String>,
     /// The number of pages of the file that need not be sent again.
@@ -78,6 +80,7 @@ impl Record {
         let lists = [
             ("only", &self.pending.only),
             ("skip", &self.pending.skip),
+            ("selected", &self.selected),
             ("merged", &self.merged),
             ("held", &held.only),
             ("unheld", &held.skip),
@@ -113,6 +116,7 @@ impl Record {
                 "unheld" => record.held.as_mut()?.skip.push(value.to_owned()),
                 "only" => record.pending.only.push(value.to_owned()),
                 "skip" => record.pending.skip.push(value.to_owned()),
+                "selected" => record.selected.push(value.to_owned()),
                 "merged" => record.merged.push(value.to_owned()),
                 "importer" => record.importer = Some(value.to_owned()),
                 "restored" => {
@@ -232,6 +236,7 @@ mod tests {
             id,
             description,
             pending,
+            selected: vec!["events".to_owned()],
             merged: vec!["keys".to_owned()],
             pages_done: 3,
             is_paused: false,
@@ -245,7 +250,7 @@ mod tests {
     #[test]
     fn the_encoding_of_the_record_is_fixed() {
         let text = "1\nversion 5\npages 3\nbegan 4\nholds yes\nid 7f\ndescription the backup of a\nonly events\n\
-                    only tables/a\nskip events/b\nmerged keys\nheld jobs\nimporter n2\nrestored jobs 9\n";
+                    only tables/a\nskip events/b\nselected events\nmerged keys\nheld jobs\nimporter n2\nrestored jobs 9\n";
         assert_eq!((record().encode().as_str(), Record::decode(text)), (text, Some(record())));
     }
 

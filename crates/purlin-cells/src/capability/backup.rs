@@ -2,8 +2,9 @@
 //! is the id of the federation and a [`Piece`], in CBOR: format 1.
 //!
 //! Other cells have later copies of most of this. So a restore into the same federation brings back only the
-//! exports and tenants that no longer exist, and merges the CRDTs.
+//! exports and tenants that no longer exist, pauses those exports, and merges the CRDTs.
 
+mod coverage;
 mod export;
 mod tenant;
 mod values;
@@ -119,17 +120,13 @@ pub fn read_page(page: Page, edit: &Edit, contents: &mut Contents) -> Result<Opt
         }
         Piece::Crdts(saved) => list_crdts(bridge::saved_values(&saved).into_iter(), tally),
         Piece::Export(export) => {
-            let export = as_restored(export);
+            // A restore can change the pause.
+            let export = Export { is_paused: false, ..export };
             tally.list(wire::encode(&export), export != Export::tenants());
         }
         Piece::Homes(homes) => tally.elsewhere.extend(homes),
     }
     Ok(Some(page))
-}
-
-/// Removes the pause of the export `tenants`, because the restores of all cells hand tenants over.
-fn as_restored(export: Export) -> Export {
-    Export { is_paused: export.is_paused && export.kind != Kind::Tenants, ..export }
 }
 
 fn list_crdts(entries: impl Iterator<Item = ExportedEntry>, tally: &mut Tally) {
@@ -165,7 +162,7 @@ impl Part {
             Box::pin(self.raise_numbers(federation)).await?;
         }
         match piece {
-            Piece::Export(export) => Box::pin(self.restore_export(as_restored(export))).await,
+            Piece::Export(export) => Box::pin(self.restore_export(federation, export)).await,
             Piece::Tenant(tenant, standbys, has_end, age) => {
                 let end = if has_end.is_some() {
                     End::Page
@@ -206,13 +203,17 @@ impl Part {
     }
 
     /// Declares `export`, unless one of the cell's exports overlaps it. That one is newer, and may exclude a cell on purpose.
-    async fn restore_export(&self, export: Export) -> Result<(), CellError> {
+    async fn restore_export(&self, federation: u64, mut export: Export) -> Result<(), CellError> {
+        let is_new = self.is_new(federation).await?;
         let present = self.cells.request::<Inventory>(Request::Inventory).await?.exports;
-        let mut declared =
-            present.into_iter().map(as_restored).filter(|it| *it != Export::tenants());
-        if declared.any(|it| it.overlaps(&export)) {
+        let is_declared =
+            |it: &Export| Export { is_paused: false, ..it.clone() } != Export::tenants();
+        if present.iter().any(|it| is_declared(it) && it.overlaps(&export)) {
             return Ok(());
         }
+        // In the same federation, an operator may have removed or limited it since the backup. The restores of
+        // all cells need the export `tenants`.
+        export.is_paused = export.kind != Kind::Tenants && (export.is_paused || !is_new);
         self.cells.export(export).await
     }
 

@@ -205,9 +205,14 @@ impl Gateway {
     }
 
     async fn homes(&self, cell: Option<&str>, after: &str) -> Reply {
-        let fresh = self.read_directory(FRESH_WITHIN).await;
-        let view = self.view.lock();
-        view.confirmed_at.map_or(fresh, |_| Ok(()))?;
+        let stale = match self.read_directory(FRESH_WITHIN).await {
+            Err(error) if self.view.lock().confirmed_at.is_none() => {
+                Some(self.read_any_voter(FRESH_WITHIN).await.ok_or(error)?)
+            }
+            _ => None,
+        };
+        let own = self.view.lock();
+        let view = stale.as_ref().unwrap_or(&own);
         if let Some(cell) = cell.filter(|cell| !view.cells.contains_key(*cell)) {
             return Err(CellError::NotFound(format!(
                 "no cell is named {cell:.40?}: see `purlin cells ls`"
@@ -296,7 +301,11 @@ impl Gateway {
                 vec![change(tenant, Change::Failover(to, Epoch(epoch)))]
             }
             Manage::Remove(tenant) => vec![change(tenant, Change::Remove)],
-            Manage::Forget(cell) => vec![self.forget(cell)?],
+            Manage::Forget(cell) => {
+                let key = format!("{}{cell}", directory::COVERAGE_PREFIX);
+                let coverage = Write { key, value: None, expected: None };
+                vec![self.forget(cell)?, directory::Command::Write(coverage)]
+            }
         };
         for command in commands {
             self.global_command(command, deadline - Instant::now()).await?;

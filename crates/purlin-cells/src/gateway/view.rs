@@ -135,6 +135,26 @@ impl Gateway {
         tokio::time::timeout(within, Box::pin(read)).await.unwrap_or_else(|_| Err(late()))
     }
 
+    /// Reads the directory as one voter has it, which needs no majority. The result grants no lease.
+    pub(super) async fn read_any_voter(&self, within: Duration) -> Option<View> {
+        let (global, joined) =
+            (&self.federation().ok()?.global, self.state(|it| it.federation).ok()?);
+        let read = async {
+            let mut view = View::default();
+            loop {
+                let query = wire::encode(&Query::Since(view.version, view.removals));
+                let page: Changes =
+                    wire::decode(&global.long_poll(&query, 0).await.ok()?.value).ok()?;
+                let is_last = page.is_last;
+                view.apply(page);
+                if is_last {
+                    return (joined != 0 && view.federation == joined).then_some(view);
+                }
+            }
+        };
+        tokio::time::timeout(within, Box::pin(read)).await.ok()?
+    }
+
     /// Fails if the global group was founded again. A second founding takes seconds, so a recent read of
     /// the directory is enough.
     pub(super) async fn check_founding(&self, within: Duration) -> Result<(), CellError> {

@@ -29,6 +29,9 @@ pub(crate) const RAISE_KEY: &str = "purlin/restored/numbers";
 /// Epochs and the versions of global keys exceed this after that call. The version of a tenant's key has only the bits below it.
 pub(crate) const RAISED_MIN: u64 = 1 << (u64::BITS - POSITION_BITS);
 
+/// The start of the global keys that record which tenants each cell's latest backup has. Only a scan with this prefix lists them.
+pub(crate) const COVERAGE_PREFIX: &str = "purlin/backed-up/";
+
 /// A part of a backup that a cell has begun to load. It is the global key [`Closed::key`], with an empty value.
 #[derive(Debug, Clone, Encode, Decode)]
 pub(crate) struct Closed {
@@ -494,7 +497,8 @@ impl Machine for Directory {
         let answer = match decode_whole(query).ok()? {
             Query::Since(version, removals) => encoded(&self.since(version, removals)),
             Query::Keys(read) => {
-                encoded(&self.keys.read(&read).in_history(self.federation, Epoch::NONE))
+                let batch = self.keys.read_without(&read, Some(COVERAGE_PREFIX));
+                encoded(&batch.in_history(self.federation, Epoch::NONE))
             }
         };
         Some(QueryReply { answer, is_news: true })

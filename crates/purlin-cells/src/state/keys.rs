@@ -203,7 +203,13 @@ impl Keys {
     }
 
     pub(crate) fn read(&self, read: &Read) -> Batch {
+        self.read_without(read, None)
+    }
+
+    /// Omits the keys that begin with `hidden`, unless `read` names them.
+    pub(super) fn read_without(&self, read: &Read, hidden: Option<&str>) -> Batch {
         let is_present = |record: &&Record| record.value.is_some();
+        let is_hidden = |key: &str| hidden.is_some_and(|it| key.starts_with(it));
         match read {
             Read::Key(key) => page(self.records.get(key).into_iter().filter(is_present), 1, 1),
             Read::Scan(prefix, after, limit) => {
@@ -211,9 +217,14 @@ impl Keys {
                     if after < prefix { Bound::Included(prefix) } else { Bound::Excluded(after) };
                 let records = self.records.range::<String, _>((first, Bound::Unbounded));
                 let records = records.map(|(_, it)| it).take_while(|it| it.key.starts_with(prefix));
+                let records = records.filter(|it| is_hidden(prefix) || !is_hidden(&it.key));
                 page(records.filter(is_present), *limit, PAGE_BYTES)
             }
-            Read::Changes(cursor) => self.changes(*cursor, PAGE_BYTES),
+            Read::Changes(cursor) => {
+                let mut batch = self.changes(*cursor, PAGE_BYTES);
+                batch.records.retain(|it| !is_hidden(&it.key));
+                batch
+            }
         }
     }
 

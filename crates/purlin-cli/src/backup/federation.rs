@@ -22,9 +22,13 @@ pub(super) async fn exports(node: &Client, backup: &Backup) -> Vec<ExportReport>
 /// Names the exports that are new since `before`, because an operator may have removed them on purpose.
 pub(super) fn note_added(before: &[ExportReport], after: &[ExportReport], output: &mut Output) {
     let is_new = |new: &&ExportReport| before.iter().all(|it| it.name != new.name);
-    for ExportReport { name, cells, .. } in after.iter().filter(is_new) {
+    for ExportReport { name, cells, paused, .. } in after.iter().filter(is_new) {
         let cells = if cells.is_empty() { "all cells".to_owned() } else { cells.join(", ") };
-        output.note(&format!("the restore has declared the export {name} for {cells}"));
+        let pause = match paused {
+            true => "; it is paused: if it is still right, run `purlin cells resume` for it",
+            false => "",
+        };
+        output.note(&format!("the restore has declared the export {name} for {cells}{pause}"));
     }
 }
 

@@ -181,7 +181,7 @@ fn restore_notes(user: &Sandbox, line: &str) -> String {
 }
 
 #[test]
-fn a_restore_widens_no_export_and_names_those_that_it_adds() {
+fn a_restore_widens_no_export_and_pauses_those_that_it_adds() {
     let user = Sandbox::new();
     let _up = start(&user, 3, 1);
     for line in [
@@ -197,14 +197,19 @@ fn a_restore_widens_no_export_and_names_those_that_it_adds() {
         user.expect_exit(0, line);
     }
     let notes = restore_notes(&user, "restore eu.purlin --overwrite");
-    assert!(notes.contains("declared the export topics:p/** for all cells"), "{notes}");
+    assert!(
+        notes.contains("declared the export topics:p/** for all cells; it is paused"),
+        "{notes}"
+    );
     assert!(notes.contains("cells/_exports has kept its state from before this restore: 2 of"));
     let status = user.json("cells ls");
     let exports = status["exports"].as_array().unwrap().iter();
-    let exports = Vec::from_iter(exports.map(|it| format!("{} {}", it["name"], it["cells"])));
+    let exports = Vec::from_iter(
+        exports.map(|it| format!("{} {} {}", it["name"], it["cells"], it["paused"])),
+    );
     assert_eq!(
         exports.join(", ").replace('"', ""),
-        "crdt:cells/ [us], flags:web [], tenants [], topics:p/** []"
+        "crdt:cells/ [us] false, flags:web [] false, tenants [] false, topics:p/** [] true"
     );
 }
 
@@ -230,4 +235,29 @@ fn a_restore_names_the_tenants_without_a_home_and_takes_a_standby_copy_on_reques
     user.expect_exit(1, "cells get copied/plan");
     user.expect_exit(0, "restore eu.purlin --only cells/copied");
     assert_eq!(user.expect_exit(0, "cells get copied/plan"), "gold");
+}
+
+#[test]
+fn a_backup_is_partial_if_it_would_leave_a_tenant_in_none() {
+    let user = Sandbox::new();
+    let _up = start(&user, 3, 1);
+    for line in [
+        "cells home acme eu --standby none",
+        "cells put acme/plan gold",
+        "backup eu.purlin",
+        "--cluster us backup us.purlin",
+        "cells home acme us --standby none",
+    ] {
+        user.expect_exit(0, line);
+    }
+    wait_until("eu has dropped its copy", TIMEOUT, || {
+        (!user.run(&["cells", "get", "acme/plan", "--copy"]).status.success()).then_some(())
+    });
+    let refusal = user.expect_exit(3, "backup eu.purlin");
+    assert!(refusal.contains("without cells/acme, and eu.purlin is unchanged"), "{refusal}");
+    for line in
+        ["--cluster ap backup ap.purlin", "--cluster us backup us.purlin", "backup eu.purlin"]
+    {
+        user.expect_exit(0, line);
+    }
 }

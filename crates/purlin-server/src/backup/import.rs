@@ -57,6 +57,7 @@ pub(crate) async fn begin(
             restoring::Record {
                 id: id.to_owned(),
                 description,
+                selected: selection.only.clone(),
                 pending: selection,
                 merged,
                 began_at,

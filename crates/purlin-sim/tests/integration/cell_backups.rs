@@ -24,7 +24,7 @@ fn restore_cell(world: &mut World, pages: &[Page], count: usize) {
     restore_on(world, "a1", &pages[..count.min(pages.len())]).unwrap();
 }
 
-fn restore_on(world: &mut World, host: &str, pages: &[Page]) -> Result<(), String> {
+pub(crate) fn restore_on(world: &mut World, host: &str, pages: &[Page]) -> Result<(), String> {
     let pages = pages.to_vec();
     let restore = async move |node: Node| {
         for page in pages {
@@ -479,6 +479,7 @@ fn a_replaced_sender_undoes_no_removal_and_its_own_removals_arrive() {
     let later = at(&world, "b1", ReplicaSet::export);
     replace_cell(&mut world, "a");
     restore_on(&mut world, "a1", &pages.unwrap()).unwrap();
+    on(&mut world, "a1", async |node| node.cells().pause(None, false).await);
     wait(&mut world, secs(15));
     assert_eq!(["a1", "b1"].map(|host| at(&world, host, ReplicaSet::export)), [saved, later]);
     at(&world, "a1", remove_all);

@@ -116,7 +116,7 @@ async fn pin(node: &Node, attempt: u32) -> Result<Box<dyn Participant>, NoCut> {
     node.host().get::<CoordinationCapability>().unwrap().catalogue().unwrap().pin(attempt).await
 }
 
-async fn cut(node: &Node) -> Result<Cut, NoCut> {
+pub(crate) async fn cut(node: &Node) -> Result<Cut, NoCut> {
     Cut::take(&|attempt| Box::pin(async move { Ok(vec![pin(node, attempt).await?]) })).await
 }
 
@@ -295,8 +295,11 @@ pub(crate) async fn pages_of(node: &Node, name: &str) -> Vec<Page> {
 }
 
 pub(crate) async fn selected_pages_of(node: &Node, name: &str, selection: Selection) -> Vec<Page> {
-    let (source, part) = (Source::new(cut(node).await.ok(), selection, false), part(node, name));
-    let (mut stream, mut pages) = (part.export_from(&source).unwrap(), Vec::new());
+    pages_from(node, name, &Source::new(cut(node).await.ok(), selection, false)).await
+}
+
+pub(crate) async fn pages_from(node: &Node, name: &str, source: &Source) -> Vec<Page> {
+    let (mut stream, mut pages) = (part(node, name).export_from(source).unwrap(), Vec::new());
     while let Some(page) = std::future::poll_fn(|it| stream.as_mut().poll_next(it)).await {
         pages.push(page.unwrap());
     }

@@ -41,5 +41,6 @@ mod small_disks;
 mod stops;
 mod supervised;
 mod tables;
+mod tenant_backups;
 mod topics;
 mod work;

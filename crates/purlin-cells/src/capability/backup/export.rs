@@ -7,16 +7,16 @@ use purlin_replica::replica::bridge;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    CRDTS, EXPORTS, GLOBAL, HOMES, Part, Piece, part_of,
+    CRDTS, EXPORTS, GLOBAL, HOMES, Part, Piece, coverage, part_of,
     tenant::{Age, RESTORED},
 };
 use crate::{
-    CellError, Export, Store,
+    CellError, Cells, Export, Store,
     gateway::{GROUP, restores::KNOWN_WITHIN},
     state::{
         cell::Question,
         copy::Progress,
-        directory::Closed,
+        directory::{COVERAGE_PREFIX, Closed},
         keys::{Batch, Cursor, PAGE_BYTES, Read},
     },
     wire::{self, Inventory, Place, Request},
@@ -27,6 +27,8 @@ enum Step {
     Piece(Piece),
     Keys(Option<String>, Cursor),
     Crdts,
+    /// Records that the backup has these tenants.
+    Coverage(BTreeSet<String>),
 }
 
 /// The state of one export.
@@ -56,18 +58,26 @@ async fn inventory(part: &Part) -> Result<Inventory, CellError> {
     }
 }
 
-/// Lists the tenants that are not `here`, as far as this cell knows them. A cell that reaches no other is still backed up.
-async fn homes_elsewhere(part: &Part, here: &BTreeSet<&str>) -> Vec<Piece> {
-    let (mut after, mut pieces) = (String::new(), Vec::new());
-    while let Ok(page) = part.cells.homes(None, Some(&after)).await
-        && let Some(last) = page.last()
-    {
-        after.clone_from(&last.tenant);
-        let others = page.into_iter().filter(|it| !here.contains(it.tenant.as_str()));
-        let others = Vec::from_iter(others.map(|it| (it.tenant, it.cell)));
-        pieces.extend((!others.is_empty()).then_some(Piece::Homes(others)));
+/// Lists the tenants that are not `here`, each with its home.
+async fn homes_elsewhere(part: &Part, here: &BTreeSet<String>) -> Result<Vec<Piece>, CellError> {
+    let others = coverage::homes(&part.cells).await?.into_iter();
+    let others = others.filter(|it| !here.contains(&it.0)).map(|(tenant, it)| (tenant, it.cell));
+    let others = Vec::from_iter(others);
+    Ok(others.chunks(Cells::HOMES_PER_PAGE).map(|it| Piece::Homes(it.to_vec())).collect())
+}
+
+/// Makes the backup partial if it leaves a tenant in no backup.
+async fn check_coverage(
+    part: &Part,
+    source: &Source,
+    here: &BTreeSet<String>,
+) -> Result<Vec<Step>, CellError> {
+    let lost = coverage::record(&part.cells, |tenant| here.contains(tenant)).await?.into_iter();
+    let lost = lost.map(|(tenant, why)| (part_of(&tenant), why));
+    for (name, why) in lost.filter(|it| source.selection.has(&it.0)) {
+        source.omit([name], CellError::Invalid(why))?;
     }
-    pieces
+    Ok(Vec::new())
 }
 
 impl Exporter {
@@ -92,10 +102,18 @@ impl Exporter {
             _ => homed.keys().map(|tenant| (tenant.clone(), None)).collect(),
         };
         // Only a command of release 0.1.3 or later accepts a partial backup, and reads these pages.
+        let mut coverage = None;
         if source.may_be_partial && federation != 0 && source.selection.has(HOMES) {
-            let here = BTreeSet::from_iter(saved.iter().map(|it| it.0.as_str()));
-            let pages = Box::pin(homes_elsewhere(part, &here)).await.into_iter();
-            steps.extend(pages.map(|it| (HOMES.to_owned(), Step::Piece(it))));
+            let here = BTreeSet::from_iter(saved.iter().map(|it| it.0.clone()));
+            match Box::pin(homes_elsewhere(part, &here)).await {
+                Ok(pages) => {
+                    steps.extend(pages.into_iter().map(|it| (HOMES.to_owned(), Step::Piece(it))));
+                    // A restore that reads its parts back writes no file.
+                    let restore = part.cells.inner()?.restoring.unfinished();
+                    coverage = restore.is_none_or(|it| it.is_paused).then_some(here);
+                }
+                Err(error) => source.omit([HOMES.to_owned()], error)?,
+            }
         }
         let mut others = BTreeMap::from_iter(copies.into_iter().flatten().chain(homed));
         for (tenant, age) in saved {
@@ -107,6 +125,7 @@ impl Exporter {
         }
         let global = (federation != 0).then_some(Step::Keys(None, Cursor::default()));
         steps.extend(global.map(|step| (GLOBAL.to_owned(), step)));
+        steps.extend(coverage.map(|here| (HOMES.to_owned(), Step::Coverage(here))));
         steps.retain(|(name, _)| source.selection.has(name));
         // A half-restored copy would count as newer than the complete one in the backup that it comes from.
         for (closed, why) in closed.into_iter().flatten() {
@@ -129,13 +148,16 @@ impl Exporter {
                 Step::Piece(piece) => return Ok(Some(piece)),
                 Step::Keys(tenant, cursor) => read_keys(part, source, tenant, cursor).await,
                 Step::Crdts => read_crdts(part),
+                Step::Coverage(here) => Box::pin(check_coverage(part, source, &here)).await,
             };
             match read {
                 Ok(next) => {
                     next.into_iter().rev().for_each(|it| self.steps.push_front((name.clone(), it)))
                 }
                 Err(error) => {
-                    self.steps.retain(|(other, _)| *other != name);
+                    // The coverage is among the global keys, and would wait for them again.
+                    let is_lost = |step: &Step| name == GLOBAL && matches!(step, Step::Coverage(_));
+                    self.steps.retain(|(other, step)| *other != name && !is_lost(step));
                     source.omit([name], error)?;
                 }
             }
@@ -165,8 +187,7 @@ async fn read_keys(
         return Err(CellError::unavailable("too many keys were deleted during the backup"));
     }
     let is_of_restore = |key: &str| {
-        key.starts_with(RESTORED)
-            || key.starts_with(Closed::PREFIX)
+        [RESTORED, Closed::PREFIX, COVERAGE_PREFIX].iter().any(|it| key.starts_with(it))
             || key == crate::state::directory::RAISE_KEY
     };
     batch.records.retain(|it| tenant.is_some() || !is_of_restore(&it.key));

@@ -1,7 +1,7 @@
 //! Decides whether a tenant of a backup is restored.
 //!
-//! In a new federation, the backups of several cells have a copy of one tenant, and the newest must win in any order
-//! of restores. A global key records which copy the tenant has.
+//! The backups of several cells have a copy of one tenant, and the newest must win in any order of
+//! restores. A global key records which copy the tenant has.
 
 use minicbor::{Decode, Encode};
 use purlin_host::restoring::Record;
@@ -10,6 +10,7 @@ use super::{Part, part_of, write_all};
 use crate::{
     CellError,
     state::{
+        Epoch,
         directory::{Assignment, Phase},
         keys::{Cursor, Read},
     },
@@ -36,6 +37,8 @@ pub(super) struct Restored {
     age: Age,
     /// The cell that restores the copy.
     cell: String,
+    /// Distinguishes the restored tenant from a later one of that name.
+    first_epoch: Epoch,
     /// The tenant's position after the last page. A later position shows that clients have written.
     head_after: Option<u64>,
 }
@@ -47,6 +50,16 @@ pub(super) enum End {
     /// A backup of release 0.1.2 has no such page. The tenant is unfinished as long as the restore that began at
     /// this time.
     Restore(Option<u64>),
+}
+
+/// The federation into which a tenant is restored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Target {
+    New,
+    /// The backup's own. `is_named` says whether the operator has selected only this tenant.
+    Same {
+        is_named: bool,
+    },
 }
 
 /// What the next pages of a tenant do.
@@ -63,19 +76,21 @@ impl Restored {
     fn encode(&self) -> String {
         let (Age { epoch, head, is_home }, after) = (self.age, self.head_after);
         let after = after.map_or_else(|| "unfinished".to_owned(), |it| it.to_string());
-        format!("{:x} {epoch} {head} {is_home} {} {after}", self.federation, self.cell)
+        let Self { federation, cell, first_epoch: Epoch(first), .. } = self;
+        format!("{federation:x} {epoch} {head} {is_home} {cell} {first} {after}")
     }
 
     fn decode(value: &[u8]) -> Option<Self> {
         let words = Vec::from_iter(str::from_utf8(value).ok()?.split(' '));
-        let [federation, epoch, head, is_home, cell, after] = words[..] else { return None };
+        let [federation, epoch, head, is_home, cell, first, after] = words[..] else { return None };
         let age = Age {
             epoch: epoch.parse().ok()?,
             head: head.parse().ok()?,
             is_home: is_home.parse().ok()?,
         };
         let federation = u64::from_str_radix(federation, 16).ok()?;
-        Some(Self { federation, age, cell: cell.to_owned(), head_after: after.parse().ok() })
+        let (cell, first_epoch) = (cell.to_owned(), Epoch(first.parse().ok()?));
+        Some(Self { federation, age, cell, first_epoch, head_after: after.parse().ok() })
     }
 }
 
@@ -98,16 +113,26 @@ impl Part {
         };
         // Without a last page, nothing would open the tenant again before the restore ends.
         let restore = restore.filter(|_| end == End::Page);
-        let is_named = restore.is_some_and(|it| it.pending.only == [part_of(tenant)]);
+        let is_named = restore.is_some_and(|it| it.selected == [part_of(tenant)]);
         match age {
-            Some(age) if is_new => {
-                let cell = self.cells.name().unwrap_or_default().to_owned();
-                let own = Restored { federation, age, cell, head_after: None };
-                self.begin_newest(tenant, &standbys, own, home, restore).await
-            }
             // The tenant was removed on purpose, or the backup of its home has a newer copy.
-            Some(Age { is_home: false, .. }) if !is_named => Ok(Plan::Skip),
-            _ => {
+            Some(Age { is_home: false, .. }) if !is_new && !is_named && home.is_none() => {
+                Ok(Plan::Skip)
+            }
+            // The tenant has existed since the backup, so it is newer.
+            Some(age)
+                if !is_new && home.as_ref().is_some_and(|it| it.first_epoch.0 <= age.epoch) =>
+            {
+                Ok(Plan::Skip)
+            }
+            Some(age) => {
+                let cell = self.cells.name().unwrap_or_default().to_owned();
+                let first_epoch = home.as_ref().map_or(Epoch::NONE, |it| it.first_epoch);
+                let own = Restored { federation, age, cell, first_epoch, head_after: None };
+                let into = if is_new { Target::New } else { Target::Same { is_named } };
+                self.begin_newest(tenant, &standbys, (own, into), home, restore).await
+            }
+            None => {
                 self.begin_unless_used(
                     (federation, is_new),
                     tenant,
@@ -120,55 +145,29 @@ impl Part {
         }
     }
 
+    /// Gives `tenant` the cells of the backup's copy `own`, unless it has a newer one or later writes.
     async fn begin_newest(
         &self,
         tenant: &str,
         standbys: &[String],
-        own: Restored,
+        (mut own, target): (Restored, Target),
         home: Option<Assignment>,
         restore: Option<&Record>,
     ) -> Result<Plan, CellError> {
         let (global, key) = (self.cells.global(), format!("{RESTORED}{tenant}"));
         let entry = global.get(&key).await?;
         let earlier = entry.as_ref().and_then(|it| Restored::decode(&it.value));
-        let earlier = earlier.filter(|it| it.federation == own.federation && home.is_some());
-        if let Some(home) = &home {
-            let is_as_new = |it: &Restored| it.head_after.is_some() && it.age >= own.age;
-            let is_complete = earlier.as_ref().is_some_and(is_as_new) && !home.start().is_forced;
-            if is_complete || home.phase() == Some(Phase::Removal) {
-                return Ok(Plan::Skip);
-            }
-            self.check_reachable(tenant, home).await?;
-        }
-        let is_wanted = match (&home, &earlier) {
-            (None, _) => true,
-            (Some(home), None) if own.age.is_home && home.cell == own.cell => true,
-            (Some(_), None) if self.head(tenant).await? == 0 => true,
-            (Some(Assignment { cell, .. }), None) if own.age.is_home => {
-                return Err(CellError::Invalid(format!(
-                    "the tenant {tenant} already has other keys in the cell {cell}: remove it, or pass --skip cells/{tenant}"
-                )));
-            }
-            (Some(_), None) => false,
-            (_, Some(Restored { head_after: None, cell, .. })) if *cell != own.cell => {
-                return Err(CellError::Invalid(format!(
-                    "the cell {cell} has not finished restoring the tenant {tenant}: finish that restore \
-                     first; if it was abandoned or {cell} is lost, run `purlin cells remove {tenant}`"
-                )));
-            }
-            (_, Some(Restored { head_after: None, .. })) => true,
-            (Some(home), Some(Restored { age, head_after: Some(restored), .. })) => {
-                let head = self.head(tenant).await?;
-                // A failover has lost a part of the restored copy, and no client has written since.
-                let is_cut_short = head < *restored && head == home.start().position;
-                is_cut_short || (own.age > *age && head == *restored)
-            }
-        };
-        if !is_wanted {
+        let is_of_tenant = |it: &Restored| home.is_some() && it.first_epoch == own.first_epoch;
+        let earlier = earlier.filter(|it| it.federation == own.federation && is_of_tenant(it));
+        if let Some(home) = &home
+            && !Box::pin(self.replaces((tenant, home), (&own, target), earlier.as_ref())).await?
+        {
             return Ok(Plan::Skip);
         }
         self.close(&part_of(tenant), restore).await?;
-        global.put_if(&key, own.encode(), entry.map_or(0, |it| it.version)).await?;
+        // The record names the earlier copy until its keys are gone.
+        let begun = Restored { age: earlier.as_ref().map_or(own.age, |it| it.age), ..own.clone() };
+        let version = global.put_if(&key, begun.encode(), entry.map_or(0, |it| it.version)).await?;
         let cells = [standbys, std::slice::from_ref(&own.cell)].concat();
         // The home that an older copy has named may no longer be permitted to have the tenant.
         let may_stay = |home: &Assignment| earlier.is_none() || cells.contains(&home.cell);
@@ -180,13 +179,62 @@ impl Part {
         if home.is_some() && (own.age.is_home || earlier.is_some()) {
             self.cells.place(tenant, None, Some(&cells)).await?;
         }
-        if earlier.is_some() {
+        if begun.age != own.age {
             self.clear(tenant).await?;
+        } else if home.is_none() {
+            own.first_epoch = self.cells.assignment(tenant).await?.first_epoch;
+        }
+        if begun != own {
+            global.put_if(&key, own.encode(), version).await?;
         }
         Ok(Plan::Replace(own))
     }
 
-    /// Restores a tenant that does not exist, or that an interrupted restore has begun.
+    /// Whether the copy `own` is written to a tenant that exists. `earlier` is the copy that it has from a restore.
+    async fn replaces(
+        &self,
+        (tenant, home): (&str, &Assignment),
+        (own, target): (&Restored, Target),
+        earlier: Option<&Restored>,
+    ) -> Result<bool, CellError> {
+        let is_own_home = home.cell == own.cell;
+        let is_kept = match (earlier, target) {
+            (Some(it), _) => {
+                it.head_after.is_some() && it.age >= own.age && !home.start().is_forced
+            }
+            (None, Target::Same { is_named }) => !(is_own_home && (own.age.is_home || is_named)),
+            (None, Target::New) => false,
+        };
+        if is_kept || home.phase() == Some(Phase::Removal) {
+            return Ok(false);
+        }
+        self.check_reachable(tenant, home).await?;
+        match earlier {
+            None if target == Target::New && own.age.is_home && is_own_home => Ok(true),
+            // A tenant without a write may be from a restore that was interrupted before its record.
+            None if self.head(tenant).await? == 0 => Ok(true),
+            None if target == Target::New && own.age.is_home => Err(CellError::Invalid(format!(
+                "the tenant {tenant} already has other keys in the cell {}: remove it, or pass --skip cells/{tenant}",
+                home.cell
+            ))),
+            None => Ok(false),
+            Some(Restored { head_after: None, cell, .. }) if *cell != own.cell => {
+                Err(CellError::Invalid(format!(
+                    "the cell {cell} has not finished restoring the tenant {tenant}: finish that restore \
+                     first; if it was abandoned or {cell} is lost, run `purlin cells remove {tenant}`"
+                )))
+            }
+            Some(Restored { head_after: None, .. }) => Ok(true),
+            Some(Restored { age, head_after: Some(restored), .. }) => {
+                let head = self.head(tenant).await?;
+                // A failover has lost a part of the restored copy, and no client has written since.
+                let is_cut_short = head < *restored && head == home.start().position;
+                Ok(is_cut_short || (own.age > *age && head == *restored))
+            }
+        }
+    }
+
+    /// Restores a tenant of a backup without a cut, if it does not exist or an interrupted restore has begun it.
     async fn begin_unless_used(
         &self,
         (federation, is_new): (u64, bool),
@@ -285,9 +333,10 @@ mod tests {
     fn the_encoding_of_a_restored_copy_is_fixed() {
         let age = Age { epoch: 2, head: 7, is_home: true };
         for (head_after, text) in
-            [(None, "ff 2 7 true eu unfinished"), (Some(9), "ff 2 7 true eu 9")]
+            [(None, "ff 2 7 true eu 3 unfinished"), (Some(9), "ff 2 7 true eu 3 9")]
         {
-            let restored = Restored { federation: 255, age, cell: "eu".to_owned(), head_after };
+            let (cell, first_epoch) = ("eu".to_owned(), Epoch(3));
+            let restored = Restored { federation: 255, age, cell, first_epoch, head_after };
             assert_eq!(restored.encode(), text);
             assert_eq!(Restored::decode(text.as_bytes()), Some(restored));
         }
