@@ -154,6 +154,12 @@ pub(crate) struct Inventory {
     /// The parts that another cell has not finished restoring, each with the explanation.
     #[n(4)]
     pub(crate) closed: Option<Vec<(String, String)>>,
+    /// The version of the assignment of each copy, or `None` if it no longer names this cell.
+    #[n(5)]
+    pub(crate) versions: Option<std::collections::BTreeMap<String, Option<u64>>>,
+    /// Why this cluster does not have the data of its cell.
+    #[n(6)]
+    pub(crate) refusal: Option<String>,
 }
 
 #[derive(Debug, Clone, Encode, Decode)]

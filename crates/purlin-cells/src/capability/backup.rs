@@ -11,7 +11,10 @@ mod values;
 
 use std::{
     collections::BTreeMap,
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -33,7 +36,7 @@ use self::{
     tenant::{Age, End, Plan},
 };
 use crate::{
-    CellError, Cells, Export, Store,
+    CellError, Cells, Entry, Export, Store,
     export::Kind,
     gateway::restores::KNOWN_WITHIN,
     state::{
@@ -49,6 +52,8 @@ const EXPORTS: &str = "cells/_exports";
 pub(crate) const GLOBAL: &str = "cells/_global";
 pub(super) const CRDTS: &str = "cells/_crdts";
 const HOMES: &str = "cells/_homes";
+/// The start of the global keys that record what was restored of a lost federation. A backup omits them.
+const CLAIMS: &str = "purlin/restored/";
 const FORMAT: u32 = 1;
 const WITHIN: Duration = Duration::from_secs(15);
 /// Follows the name of the cell in its claim of the global keys, until it has written the last one.
@@ -162,7 +167,9 @@ impl Part {
             Box::pin(self.raise_numbers(federation)).await?;
         }
         match piece {
-            Piece::Export(export) => Box::pin(self.restore_export(federation, export)).await,
+            Piece::Export(export) => {
+                Box::pin(self.restore_export(federation, export, restore)).await
+            }
             Piece::Tenant(tenant, standbys, has_end, age) => {
                 let end = if has_end.is_some() {
                     End::Page
@@ -185,7 +192,7 @@ impl Part {
                     Some(plan) if records.is_empty() => {
                         Box::pin(self.end_tenant(&tenant, plan)).await
                     }
-                    Some(_) => write_all(self.cells.tenant(&tenant), records, true).await,
+                    Some(plan) => plan.write(self.cells.tenant(&tenant), records).await,
                 }
             }
             Piece::Keys(None, records, is_last) if self.is_new(federation).await? => {
@@ -203,17 +210,27 @@ impl Part {
     }
 
     /// Declares `export`, unless one of the cell's exports overlaps it. That one is newer, and may exclude a cell on purpose.
-    async fn restore_export(&self, federation: u64, mut export: Export) -> Result<(), CellError> {
-        let is_new = self.is_new(federation).await?;
+    async fn restore_export(
+        &self,
+        federation: u64,
+        mut export: Export,
+        restore: Option<&restoring::Record>,
+    ) -> Result<(), CellError> {
+        let mut is_first = self.is_new(federation).await?;
+        if let Some(restore) = restore.filter(|_| is_first) {
+            let cell = self.cells.name().unwrap_or_default();
+            let (key, own) =
+                (claim_key(federation, &format!("/exports/{cell}")), restore.began_at.to_string());
+            is_first = claim(&self.cells.global(), &key, &own).await?.value == own;
+        }
         let present = self.cells.request::<Inventory>(Request::Inventory).await?.exports;
         let is_declared =
             |it: &Export| Export { is_paused: false, ..it.clone() } != Export::tenants();
         if present.iter().any(|it| is_declared(it) && it.overlaps(&export)) {
             return Ok(());
         }
-        // In the same federation, an operator may have removed or limited it since the backup. The restores of
-        // all cells need the export `tenants`.
-        export.is_paused = export.kind != Kind::Tenants && (export.is_paused || !is_new);
+        // If this federation has had the export, an operator may have removed it. The restores of all cells need `tenants`.
+        export.is_paused = export.kind != Kind::Tenants && (export.is_paused || !is_first);
         self.cells.export(export).await
     }
 
@@ -249,7 +266,7 @@ impl Part {
         set.persisted().await.map_err(CellError::unavailable)
     }
 
-    /// Only the first cell restores the global keys, so that they are those of one moment.
+    /// Only the first cell restores the global keys, and only once, so that they are those of one moment.
     async fn restore_global(
         &self,
         federation: u64,
@@ -259,13 +276,11 @@ impl Part {
     ) -> Result<(), CellError> {
         let (global, key) = (self.cells.global(), claim_key(federation, "/keys"));
         let me = self.cells.name().unwrap_or_default();
-        let claim = format!("{me}{}", if is_last.is_some() { UNFINISHED } else { "" });
-        let holder = match global.put_if(&key, claim, 0).await {
-            Err(CellError::Conflict(_)) => global.get(&key).await?.map(|it| it.value),
-            written => written.map(|_| None)?,
-        };
-        if let Some(other) = holder.filter(|it| !self.is_own(it)) {
-            return String::from_utf8_lossy(&other).strip_suffix(UNFINISHED).map_or(Ok(()), |cell| {
+        let own = format!("{me}{}", if is_last.is_some() { UNFINISHED } else { "" });
+        let holder = claim(&global, &key, &own).await?;
+        if holder.value != own {
+            let holder = String::from_utf8_lossy(&holder.value);
+            return holder.strip_suffix(UNFINISHED).map_or(Ok(()), |cell| {
                 Err(CellError::Invalid(format!(
                     "the cell {cell} has not finished restoring the global keys: finish that restore first; if it was \
                      abandoned or {cell} is lost, run `purlin cells delete --global {key}`"
@@ -276,7 +291,16 @@ impl Part {
             tokio::time::sleep(KNOWN_WITHIN).await;
         }
         let replaces = restore.is_none_or(|it| it.merged.iter().any(|it| it == "cells"));
-        write_all(self.cells.global(), records, replaces).await?;
+        // Clients can have written between an earlier attempt and the closing for this one.
+        let closed_at = global.get(&self.closed_key(GLOBAL)).await?.filter(|_| is_last.is_some());
+        let (claimed_at, closed_at) = (holder.version, closed_at.map_or(0, |it| it.version));
+        let on_present = move |key: &str, version| match version {
+            _ if key.starts_with("purlin/") => Present::Replace,
+            _ if version < claimed_at && !replaces => Present::Refuse,
+            _ if (claimed_at..closed_at).contains(&version) => Present::Keep,
+            _ => Present::Replace,
+        };
+        write_all(global.clone(), records, Some(Arc::new(on_present))).await?;
         if is_last == Some(true) {
             global.put(&key, me).await?;
         }
@@ -349,31 +373,59 @@ impl Part {
 }
 
 fn claim_key(federation: u64, suffix: &str) -> String {
-    format!("purlin/restored/{federation:x}{suffix}")
+    format!("{CLAIMS}{federation:x}{suffix}")
 }
 
-/// Unless it `replaces`, it fails at a key that a client of another cell has written since the restore began.
+/// Writes `key` unless it exists, and returns its entry.
+async fn claim(global: &Store, key: &str, value: &str) -> Result<Entry, CellError> {
+    match global.put_if(key, value, 0).await {
+        Ok(_) | Err(CellError::Conflict(_)) => {}
+        Err(error) => return Err(error),
+    }
+    global
+        .get(key)
+        .await?
+        .ok_or_else(|| CellError::unavailable(format!("{key} was deleted meanwhile")))
+}
+
+/// What a restore does with a key that exists.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Present {
+    Replace,
+    Keep,
+    /// It fails, unless the key has the backup's value.
+    Refuse,
+}
+
+/// Decides by the key and its version.
+type OnPresent = Arc<dyn Fn(&str, u64) -> Present + Send + Sync>;
+
+/// Without `on_present`, it replaces each key.
 fn write_all(
     store: Store,
     records: Vec<Record>,
-    replaces: bool,
+    on_present: Option<OnPresent>,
 ) -> BoxFuture<'static, Result<(), CellError>> {
     let write = move |Record { key, value, .. }| {
-        let store = store.clone();
+        let (store, on_present) = (store.clone(), on_present.clone());
         async move {
-            let expected = (!replaces && !key.starts_with("purlin/")).then_some(0);
-            match store.write(&key, value.clone(), expected).await {
-                Err(CellError::Conflict(_)) if value.is_none() => Ok(()),
-                Err(CellError::Conflict(_))
-                    if store.get(&key).await?.map(|it| it.value.to_vec()) == value =>
+            let written = store.write(&key, value.clone(), on_present.as_ref().map(|_| 0)).await;
+            let (Err(CellError::Conflict(version)), Some(on_present)) = (&written, on_present)
+            else {
+                return written.map(drop);
+            };
+            match on_present(&key, *version) {
+                Present::Replace => store.write(&key, value, None).await.map(drop),
+                Present::Refuse
+                    if value.is_some()
+                        && store.get(&key).await?.map(|it| it.value.to_vec()) != value =>
                 {
-                    Ok(())
+                    Err(CellError::Invalid(format!(
+                        "another cell has written the global key {key:.80?} since the restore began: abandon \
+                         the restore, and repeat it with --overwrite"
+                    )))
                 }
-                Err(CellError::Conflict(_)) => Err(CellError::Invalid(format!(
-                    "another cell has written the global key {key:.80?} since the restore began: abandon \
-                     the restore, and repeat it with --overwrite"
-                ))),
-                written => written.map(drop),
+                Present::Keep | Present::Refuse => Ok(()),
             }
         }
     };

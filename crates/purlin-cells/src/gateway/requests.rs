@@ -260,8 +260,15 @@ impl Gateway {
             let cells = home.standbys.iter().chain([&home.cell]);
             Some((tenant.clone(), cells.filter(|it| **it != self.config.name).cloned().collect()))
         };
+        let version = |tenant: &String| {
+            let home = view.homes.get(tenant)?;
+            Some((tenant.clone(), home.has_copy_in(&self.config.name).then_some(home.version)))
+        };
+        let is_replaced = view.cells.get(&self.config.name).is_some_and(|it| it.id != state.id);
         Inventory {
             closed,
+            versions: Some(state.copies.keys().filter_map(version).collect()),
+            refusal: is_replaced.then(|| directory::name_taken(&self.config.name).to_string()),
             copies: Some(state.copies.keys().filter_map(others).collect()),
             federation: state.federation,
             exports: state.exports.values().cloned().collect(),

@@ -58,8 +58,8 @@ pub(super) async fn note_absent(
     if let Some(first) = copies.first() {
         merged.retain(|part, _| copies.binary_search(part).is_err());
         output.note(&format!(
-            "not restored, because the backup has only standby copies: {}; restore the backups of their homes, \
-             or take such a copy with --only {first}",
+            "not restored, because the backup has only standby copies: {}; restore the backups of their homes \
+             and repeat this command, or take such a copy with --only {first}",
             names(copies.iter())
         ));
     }

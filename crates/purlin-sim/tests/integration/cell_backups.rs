@@ -53,7 +53,7 @@ fn back_up_cell(world: &mut World, host: &str) -> Result<Vec<Page>, BackupError>
     world.on(host, export).unwrap()
 }
 
-fn record_restore(world: &mut World, began_at: u64) {
+pub(crate) fn record_restore(world: &mut World, began_at: u64) {
     let record = Record { id: "1".to_owned(), began_at, ..Record::default() };
     world.on("a1", async |node| node.host().record_restore(record).await).unwrap().unwrap();
 }
@@ -165,7 +165,7 @@ fn other_cells_refuse_the_global_keys_until_their_restore_has_ended() {
     assert_eq!(owner.unwrap().value, "acme");
 }
 
-fn new_federation() -> World {
+pub(crate) fn new_federation() -> World {
     federation_of_seed(2)
 }
 
@@ -178,7 +178,7 @@ fn federation_of_seed(seed: u64) -> World {
     world
 }
 
-fn end_restore(world: &mut World) {
+pub(crate) fn end_restore(world: &mut World) {
     world
         .on("a1", async |node| node.host().record_restore(Record::default()).await)
         .unwrap()

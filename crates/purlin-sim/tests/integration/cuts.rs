@@ -282,7 +282,7 @@ fn a_restart_of_the_leader_loses_the_pin() {
     assert!(cut.has_lost_pin.load(std::sync::atomic::Ordering::Relaxed));
 }
 
-fn part<'a>(node: &'a Node, name: &str) -> &'a dyn BackupPart {
+pub(crate) fn part<'a>(node: &'a Node, name: &str) -> &'a dyn BackupPart {
     node.host().backup_parts().into_iter().find(|it| it.0 == name).unwrap().1
 }
 

@@ -15,9 +15,9 @@ use purlin::{
 use purlin_sim::{World, secs};
 
 use crate::{
-    cell_backups::restore_on,
+    cell_backups::{end_restore, new_federation, record_restore, restore_on},
     cells::{HOSTS, add, count, export, federation, on, wait},
-    cuts::{cut, pages_from},
+    cuts::{cut, pages_from, part},
 };
 
 /// Returns the pages of a backup that may be partial, and the parts that it lacks.
@@ -40,6 +40,16 @@ fn move_and_write(world: &mut World, cell: &'static str, key: &'static str) {
         cells.tenant("t").put(key, vec![0; 100_000]).await
     });
     wait(world, secs(5));
+}
+
+fn set_standbys(world: &mut World, home: Option<&'static str>, standbys: &[&str]) {
+    let standbys = Vec::from_iter(standbys.iter().map(|it| (*it).to_owned()));
+    on(world, "c1", async move |node| node.cells().place("t", home, Some(&standbys)).await);
+}
+
+fn cells_of(world: &mut World) -> String {
+    let home = on(world, "c1", async |node| node.cells().settled("t").await);
+    home.cell + &home.standbys.concat()
 }
 
 fn remove(world: &mut World) {
@@ -100,8 +110,7 @@ fn a_removed_tenant_gets_its_newest_copy_in_any_order_of_restores() {
     for order in [[&older, &newer], [&newer, &older]] {
         remove(&mut world);
         order.iter().for_each(|(host, pages)| restore_on(&mut world, host, pages).unwrap());
-        let home = on(&mut world, "c1", async |node| node.cells().settled("t").await);
-        assert_eq!((keys(&mut world), home.cell, home.standbys), ("2".into(), "b".into(), vec![]));
+        assert_eq!([keys(&mut world), cells_of(&mut world)], ["2", "b"]);
     }
 }
 
@@ -150,4 +159,135 @@ fn nothing_crosses_an_export_that_was_removed_after_the_backup_until_it_is_resum
     on(&mut world, "a1", async |node| node.cells().pause(None, false).await);
     wait(&mut world, secs(15));
     assert_eq!(count(&world, "b1", "cells/private"), Some(1));
+}
+
+#[test]
+fn a_stale_standby_copy_does_not_stand_for_the_tenant() {
+    let mut world = federation(&["a1"]);
+    move_and_write(&mut world, "a", "1");
+    set_standbys(&mut world, None, &["b"]);
+    wait(&mut world, secs(5));
+    on(&mut world, "b1", async |node| node.cells().pause(None, true).await);
+    on(&mut world, "a1", async |node| node.cells().tenant("t").put("2", "").await);
+    back_up(&mut world, "b1");
+    on(&mut world, "b1", async |node| node.cells().pause(None, false).await);
+    move_and_write(&mut world, "b", "3");
+    assert_eq!(back_up(&mut world, "a1").1, ["cells/t"]);
+}
+
+#[test]
+fn a_backup_without_the_global_majority_does_not_hide_a_later_move() {
+    let mut world = federation(&["a1"]);
+    move_and_write(&mut world, "a", "1");
+    back_up(&mut world, "a1");
+    move_and_write(&mut world, "b", "2");
+    back_up(&mut world, "b1");
+    wait(world.crash("b1").crash("c1"), secs(15));
+    assert_eq!(back_up(&mut world, "a1").1, [""; 0]);
+    wait(world.restart("b1").unwrap().restart("c1").unwrap(), secs(30));
+    move_and_write(&mut world, "a", "3");
+    assert_eq!(back_up(&mut world, "b1").1, ["cells/t"]);
+}
+
+#[test]
+fn a_cell_that_has_lost_its_disks_has_no_complete_backup() {
+    let mut world = federation(&["a1"]);
+    wait(world.crash("a1").lose_disk("a1").restart("a1").unwrap(), secs(30));
+    let first = async |node: Node| {
+        let source = Source::new(cut(&node).await.ok(), Selection::default(), true);
+        let mut pages = part(&node, "cells").export_from(&source).unwrap();
+        std::future::poll_fn(|it| pages.as_mut().poll_next(it)).await
+    };
+    let error = world.on("a1", first).unwrap().unwrap().unwrap_err().to_string();
+    assert!(error.contains("another cluster is the cell a"), "{error}");
+}
+
+#[test]
+fn a_restore_adds_no_cell_to_those_that_an_operator_has_chosen() {
+    let mut world = federation(&["a1"]);
+    move_and_write(&mut world, "a", "1");
+    set_standbys(&mut world, None, &["b", "c"]);
+    let (older, _) = back_up(&mut world, "a1");
+    on(&mut world, "a1", async |node| node.cells().tenant("t").put("2", "").await);
+    let (newer, _) = back_up(&mut world, "a1");
+    for earlier in [&[][..], &older] {
+        remove(&mut world);
+        restore_on(&mut world, "a1", earlier).unwrap();
+        set_standbys(&mut world, Some("a"), &[]);
+        restore_on(&mut world, "a1", &newer).unwrap();
+        assert_eq!([keys(&mut world), cells_of(&mut world)], ["12", "a"]);
+    }
+}
+
+#[test]
+fn of_two_equal_copies_the_later_one_chooses_the_cells() {
+    let mut old = federation(&["a1"]);
+    move_and_write(&mut old, "a", "1");
+    let backups = [("c1", &["b", "c"][..]), ("b1", &["b"])].map(|(host, standbys)| {
+        set_standbys(&mut old, None, standbys);
+        wait(&mut old, secs(5));
+        (host, back_up(&mut old, host).0)
+    });
+    drop(old);
+    let mut world = new_federation();
+    for (host, pages) in &backups {
+        restore_on(&mut world, host, pages).unwrap();
+    }
+    assert_eq!(cells_of(&mut world), "ba");
+}
+
+#[test]
+fn a_write_between_two_attempts_stays_even_if_a_newer_copy_follows() {
+    let mut world = federation(&["a1"]);
+    ["1", "2", "3", "4"].into_iter().for_each(|key| move_and_write(&mut world, "a", key));
+    let (older, _) = back_up(&mut world, "a1");
+    move_and_write(&mut world, "a", "5");
+    let (newer, _) = back_up(&mut world, "a1");
+    remove(&mut world);
+    restore_on(&mut world, "a1", &older[..2]).unwrap();
+    on(&mut world, "b1", async |node| node.cells().tenant("t").put("4", "later").await);
+    for pages in [&older, &newer] {
+        restore_on(&mut world, "a1", pages).unwrap();
+        let entry = on(&mut world, "b1", async |node| node.cells().tenant("t").get("4").await);
+        assert_eq!(entry.unwrap().value.len(), "later".len());
+    }
+}
+
+#[test]
+fn a_repeated_restore_into_a_new_federation_undoes_no_change_of_global_keys_or_exports() {
+    let (mut old, shared) = (federation(&["a1"]), Export::crdt("cells/"));
+    export(&mut old, &["a1"], &shared);
+    for key in 0..9 {
+        let put = async move |node: Node| {
+            node.cells().global().put(&key.to_string(), vec![0; 60_000]).await
+        };
+        on(&mut old, "a1", put);
+    }
+    let (pages, _) = back_up(&mut old, "a1");
+    drop(old);
+    let mut world = new_federation();
+    let is_paused = |world: &mut World| {
+        let status = on(world, "a1", async |node| node.cells().status().await);
+        status.exports.iter().find(|it| it.name == "crdt:cells/").unwrap().paused
+    };
+    // The first attempt lacks the last page.
+    for (attempt, count) in [(1, pages.len() - 1), (2, pages.len()), (3, pages.len())] {
+        record_restore(&mut world, attempt);
+        restore_on(&mut world, "a1", &pages[..count]).unwrap();
+        end_restore(&mut world);
+        wait(&mut world, secs(5));
+        assert_eq!(is_paused(&mut world), attempt > 1);
+        let (shared, key) = (shared.clone(), attempt.to_string());
+        on(&mut world, "a1", async move |node| {
+            node.cells().unexport(&shared).await?;
+            node.cells().global().put(&key, "later").await
+        });
+    }
+    let sizes = ["1", "2", "8"].map(|key| {
+        on(&mut world, "b1", async move |node| node.cells().global().get(key).await)
+            .unwrap()
+            .value
+            .len()
+    });
+    assert_eq!(sizes, [5, 5, 60_000]);
 }

@@ -1,13 +1,13 @@
 //! Reads a cell for a backup. The copies of tenants are read at the cut, and the global keys and CRDTs after it.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use purlin_host::cut::{Cut, Source};
 use purlin_replica::replica::bridge;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    CRDTS, EXPORTS, GLOBAL, HOMES, Part, Piece, coverage, part_of,
+    CLAIMS, CRDTS, EXPORTS, GLOBAL, HOMES, Part, Piece, coverage, part_of,
     tenant::{Age, RESTORED},
 };
 use crate::{
@@ -27,8 +27,8 @@ enum Step {
     Piece(Piece),
     Keys(Option<String>, Cursor),
     Crdts,
-    /// Records that the backup has these tenants.
-    Coverage(BTreeSet<String>),
+    /// Records that the backup has these copies.
+    Coverage(BTreeMap<String, Progress>),
 }
 
 /// The state of one export.
@@ -58,22 +58,25 @@ async fn inventory(part: &Part) -> Result<Inventory, CellError> {
     }
 }
 
-/// Lists the tenants that are not `here`, each with its home.
-async fn homes_elsewhere(part: &Part, here: &BTreeSet<String>) -> Result<Vec<Piece>, CellError> {
+/// Lists the tenants that are not among `saved`, each with its home.
+async fn homes_elsewhere(
+    part: &Part,
+    saved: &BTreeMap<String, Option<Age>>,
+) -> Result<Vec<Piece>, CellError> {
     let others = coverage::homes(&part.cells).await?.into_iter();
-    let others = others.filter(|it| !here.contains(&it.0)).map(|(tenant, it)| (tenant, it.cell));
+    let others =
+        others.filter(|it| !saved.contains_key(&it.0)).map(|(tenant, it)| (tenant, it.cell));
     let others = Vec::from_iter(others);
     Ok(others.chunks(Cells::HOMES_PER_PAGE).map(|it| Piece::Homes(it.to_vec())).collect())
 }
 
-/// Makes the backup partial if it leaves a tenant in no backup.
+/// Makes the backup partial if it leaves the writes of a tenant in no backup.
 async fn check_coverage(
     part: &Part,
     source: &Source,
-    here: &BTreeSet<String>,
+    copies: &BTreeMap<String, Progress>,
 ) -> Result<Vec<Step>, CellError> {
-    let lost = coverage::record(&part.cells, |tenant| here.contains(tenant)).await?.into_iter();
-    let lost = lost.map(|(tenant, why)| (part_of(&tenant), why));
+    let lost = coverage::record(&part.cells, copies).await?.into_iter();
     for (name, why) in lost.filter(|it| source.selection.has(&it.0)) {
         source.omit([name], CellError::Invalid(why))?;
     }
@@ -82,35 +85,43 @@ async fn check_coverage(
 
 impl Exporter {
     pub(super) async fn begin(part: &Part, source: &Source) -> Result<Self, CellError> {
-        let Inventory { federation, exports, tenants, copies, closed } =
+        let Inventory { federation, exports, tenants, copies, closed, versions, refusal } =
             Box::pin(inventory(part)).await?;
+        if let Some(why) = refusal.filter(|_| source.may_be_partial) {
+            return Err(CellError::Invalid(why));
+        }
         let mut steps = VecDeque::new();
         let declared = exports.into_iter().filter(|export| *export != Export::tenants());
         steps.extend(declared.map(|it| (EXPORTS.to_owned(), Step::Piece(Piece::Export(it)))));
         // They follow the exports, which decide whether a removed value returns in the same federation.
         steps.push_back((CRDTS.to_owned(), Step::Crdts));
-        let homed = BTreeMap::from_iter(tenants);
-        let saved: Vec<(String, Option<Age>)> = match &source.cut {
-            Some(cut) if federation != 0 => {
-                let at_cut: Vec<(String, Progress)> = ask(cut, &Question::Copies).await?;
-                let age = |(tenant, it): (String, Progress)| {
-                    let is_home = homed.contains_key(&tenant);
-                    (tenant, Some(Age { epoch: it.epoch.0, head: it.head, is_home }))
-                };
-                at_cut.into_iter().map(age).collect()
-            }
-            _ => homed.keys().map(|tenant| (tenant.clone(), None)).collect(),
+        let (homed, versions) = (BTreeMap::from_iter(tenants), versions.unwrap_or_default());
+        let mut at_cut = match &source.cut {
+            Some(cut) if federation != 0 => Some(BTreeMap::from_iter(
+                ask::<Vec<(String, Progress)>>(cut, &Question::Copies).await?,
+            )),
+            _ => None,
+        };
+        // The cell is about to drop a copy that it must no longer have.
+        at_cut.iter_mut().for_each(|it| it.retain(|tenant, _| versions.get(tenant) != Some(&None)));
+        let age = |(tenant, it): (&String, &Progress)| {
+            let (version, is_home) =
+                (versions.get(tenant).copied().flatten(), homed.contains_key(tenant));
+            (tenant.clone(), Some(Age { epoch: it.epoch.0, head: it.head, version, is_home }))
+        };
+        let saved: BTreeMap<String, Option<Age>> = match &at_cut {
+            Some(at_cut) => at_cut.iter().map(age).collect(),
+            None => homed.keys().map(|tenant| (tenant.clone(), None)).collect(),
         };
         // Only a command of release 0.1.3 or later accepts a partial backup, and reads these pages.
         let mut coverage = None;
         if source.may_be_partial && federation != 0 && source.selection.has(HOMES) {
-            let here = BTreeSet::from_iter(saved.iter().map(|it| it.0.clone()));
-            match Box::pin(homes_elsewhere(part, &here)).await {
+            match Box::pin(homes_elsewhere(part, &saved)).await {
                 Ok(pages) => {
                     steps.extend(pages.into_iter().map(|it| (HOMES.to_owned(), Step::Piece(it))));
                     // A restore that reads its parts back writes no file.
                     let restore = part.cells.inner()?.restoring.unfinished();
-                    coverage = restore.is_none_or(|it| it.is_paused).then_some(here);
+                    coverage = at_cut.filter(|_| restore.is_none_or(|it| it.is_paused));
                 }
                 Err(error) => source.omit([HOMES.to_owned()], error)?,
             }
@@ -125,7 +136,7 @@ impl Exporter {
         }
         let global = (federation != 0).then_some(Step::Keys(None, Cursor::default()));
         steps.extend(global.map(|step| (GLOBAL.to_owned(), step)));
-        steps.extend(coverage.map(|here| (HOMES.to_owned(), Step::Coverage(here))));
+        steps.extend(coverage.map(|copies| (HOMES.to_owned(), Step::Coverage(copies))));
         steps.retain(|(name, _)| source.selection.has(name));
         // A half-restored copy would count as newer than the complete one in the backup that it comes from.
         for (closed, why) in closed.into_iter().flatten() {
@@ -148,7 +159,7 @@ impl Exporter {
                 Step::Piece(piece) => return Ok(Some(piece)),
                 Step::Keys(tenant, cursor) => read_keys(part, source, tenant, cursor).await,
                 Step::Crdts => read_crdts(part),
-                Step::Coverage(here) => Box::pin(check_coverage(part, source, &here)).await,
+                Step::Coverage(copies) => Box::pin(check_coverage(part, source, &copies)).await,
             };
             match read {
                 Ok(next) => {
@@ -187,8 +198,7 @@ async fn read_keys(
         return Err(CellError::unavailable("too many keys were deleted during the backup"));
     }
     let is_of_restore = |key: &str| {
-        [RESTORED, Closed::PREFIX, COVERAGE_PREFIX].iter().any(|it| key.starts_with(it))
-            || key == crate::state::directory::RAISE_KEY
+        [CLAIMS, RESTORED, Closed::PREFIX, COVERAGE_PREFIX].iter().any(|it| key.starts_with(it))
     };
     batch.records.retain(|it| tenant.is_some() || !is_of_restore(&it.key));
     let rest = (!batch.is_last).then(|| Step::Keys(tenant.clone(), batch.next));

@@ -3,45 +3,25 @@
 //! The backups of several cells have a copy of one tenant, and the newest must win in any order of
 //! restores. A global key records which copy the tenant has.
 
-use minicbor::{Decode, Encode};
+mod restored;
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use parking_lot::Mutex;
+use purlin_core::Fnv1a;
 use purlin_host::restoring::Record;
 
-use super::{Part, part_of, write_all};
+pub(super) use self::restored::{Age, RESTORED};
+use self::restored::{Restored, Stage, hash_of_cells};
+use super::{Part, Present, part_of, write_all};
 use crate::{
-    CellError,
+    CellError, Store,
     state::{
         Epoch,
         directory::{Assignment, Phase},
-        keys::{Cursor, Read},
+        keys::{self, Cursor, Read},
     },
 };
-
-/// The start of the keys that record a restored copy. A backup omits them.
-pub(super) const RESTORED: &str = "purlin/restored-tenant/";
-
-/// Which copy of a tenant a backup has. A newer one is greater, and so is the home's among equal ones.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub(super) struct Age {
-    #[n(0)]
-    pub(super) epoch: u64,
-    #[n(1)]
-    pub(super) head: u64,
-    #[n(2)]
-    pub(super) is_home: bool,
-}
-
-/// The value of a key below [`RESTORED`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Restored {
-    federation: u64,
-    age: Age,
-    /// The cell that restores the copy.
-    cell: String,
-    /// Distinguishes the restored tenant from a later one of that name.
-    first_epoch: Epoch,
-    /// The tenant's position after the last page. A later position shows that clients have written.
-    head_after: Option<u64>,
-}
 
 /// What ends the keys of a tenant in a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,29 +48,27 @@ pub(super) enum Plan {
     Skip,
     /// They are written, and the last deletes the mark of an unfinished restore.
     Write,
-    /// They are written, and the last completes this record.
-    Replace(Restored),
+    /// They are written, and the last completes this record. If a restore has written to the tenant before, clients may have
+    /// too. The present keys then stay, and the set has the hash of each key and value of the backup.
+    Replace(Restored, Option<Arc<Mutex<BTreeSet<u64>>>>),
 }
 
-impl Restored {
-    fn encode(&self) -> String {
-        let (Age { epoch, head, is_home }, after) = (self.age, self.head_after);
-        let after = after.map_or_else(|| "unfinished".to_owned(), |it| it.to_string());
-        let Self { federation, cell, first_epoch: Epoch(first), .. } = self;
-        format!("{federation:x} {epoch} {head} {is_home} {cell} {first} {after}")
-    }
+fn hash(record: &keys::Record) -> u64 {
+    let value = record.value.as_deref().unwrap_or_default();
+    Fnv1a::new().update(record.key.as_bytes()).update(&[0]).update(value).finish()
+}
 
-    fn decode(value: &[u8]) -> Option<Self> {
-        let words = Vec::from_iter(str::from_utf8(value).ok()?.split(' '));
-        let [federation, epoch, head, is_home, cell, first, after] = words[..] else { return None };
-        let age = Age {
-            epoch: epoch.parse().ok()?,
-            head: head.parse().ok()?,
-            is_home: is_home.parse().ok()?,
+impl Plan {
+    pub(super) async fn write(
+        &self,
+        store: Store,
+        records: Vec<keys::Record>,
+    ) -> Result<(), CellError> {
+        let Self::Replace(_, Some(saved)) = self else {
+            return write_all(store, records, None).await;
         };
-        let federation = u64::from_str_radix(federation, 16).ok()?;
-        let (cell, first_epoch) = (cell.to_owned(), Epoch(first.parse().ok()?));
-        Some(Self { federation, age, cell, first_epoch, head_after: after.parse().ok() })
+        saved.lock().extend(records.iter().filter(|it| it.value.is_some()).map(hash));
+        write_all(store, records, Some(Arc::new(|_, _| Present::Keep))).await
     }
 }
 
@@ -128,7 +106,8 @@ impl Part {
             Some(age) => {
                 let cell = self.cells.name().unwrap_or_default().to_owned();
                 let first_epoch = home.as_ref().map_or(Epoch::NONE, |it| it.first_epoch);
-                let own = Restored { federation, age, cell, first_epoch, head_after: None };
+                let (placed, stage) = (None, Stage::Writing);
+                let own = Restored { federation, age, cell, first_epoch, placed, stage };
                 let into = if is_new { Target::New } else { Target::Same { is_named } };
                 self.begin_newest(tenant, &standbys, (own, into), home, restore).await
             }
@@ -145,7 +124,7 @@ impl Part {
         }
     }
 
-    /// Gives `tenant` the cells of the backup's copy `own`, unless it has a newer one or later writes.
+    /// Prepares `tenant` for the backup's copy `own`, unless it has a newer one or later writes.
     async fn begin_newest(
         &self,
         tenant: &str,
@@ -157,37 +136,45 @@ impl Part {
         let (global, key) = (self.cells.global(), format!("{RESTORED}{tenant}"));
         let entry = global.get(&key).await?;
         let earlier = entry.as_ref().and_then(|it| Restored::decode(&it.value));
-        let is_of_tenant = |it: &Restored| home.is_some() && it.first_epoch == own.first_epoch;
-        let earlier = earlier.filter(|it| it.federation == own.federation && is_of_tenant(it));
+        let earlier =
+            earlier.filter(|it| it.federation == own.federation && it.is_of(home.as_ref()));
         if let Some(home) = &home
             && !Box::pin(self.replaces((tenant, home), (&own, target), earlier.as_ref())).await?
         {
             return Ok(Plan::Skip);
         }
         self.close(&part_of(tenant), restore).await?;
-        // The record names the earlier copy until its keys are gone.
-        let begun = Restored { age: earlier.as_ref().map_or(own.age, |it| it.age), ..own.clone() };
-        let version = global.put_if(&key, begun.encode(), entry.map_or(0, |it| it.version)).await?;
         let cells = [standbys, std::slice::from_ref(&own.cell)].concat();
+        // The cells that an operator has chosen stay, because they may exclude one on purpose.
+        let places =
+            home.as_ref().is_none_or(|home| earlier.as_ref().is_some_and(|it| it.has_placed(home)));
+        own.placed = places.then(|| hash_of_cells(&cells));
+        let through = match earlier.as_ref().map(|it| it.stage) {
+            None => 0,
+            Some(Stage::Clearing(through)) => through,
+            Some(Stage::Done(_) | Stage::Used) => self.head(tenant).await?,
+            Some(Stage::Writing) => {
+                return Ok(Plan::Replace(earlier.unwrap_or(own), Some(Arc::default())));
+            }
+        };
+        let begun = Restored { stage: Stage::Clearing(through), ..own.clone() };
+        let version = global.put_if(&key, begun.encode(), entry.map_or(0, |it| it.version)).await?;
         // The home that an older copy has named may no longer be permitted to have the tenant.
-        let may_stay = |home: &Assignment| earlier.is_none() || cells.contains(&home.cell);
-        if own.age.is_home || !home.as_ref().is_some_and(may_stay) {
+        if places && (own.age.is_home || home.as_ref().is_none_or(|it| !cells.contains(&it.cell))) {
             self.cells.place(tenant, Some(&own.cell), Some(standbys)).await?;
             self.cells.settled(tenant).await?;
         }
-        // A handover has made the former home a standby.
-        if home.is_some() && (own.age.is_home || earlier.is_some()) {
-            self.cells.place(tenant, None, Some(&cells)).await?;
+        match &home {
+            None => own.first_epoch = self.cells.assignment(tenant).await?.first_epoch,
+            // A handover has made the former home a standby.
+            Some(_) if places => self.cells.place(tenant, None, Some(&cells)).await?,
+            Some(_) => {}
         }
-        if begun.age != own.age {
-            self.clear(tenant).await?;
-        } else if home.is_none() {
-            own.first_epoch = self.cells.assignment(tenant).await?.first_epoch;
+        if through > 0 {
+            self.clear(tenant, through).await?;
         }
-        if begun != own {
-            global.put_if(&key, own.encode(), version).await?;
-        }
-        Ok(Plan::Replace(own))
+        global.put_if(&key, own.encode(), version).await?;
+        Ok(Plan::Replace(own, earlier.map(|_| Arc::default())))
     }
 
     /// Whether the copy `own` is written to a tenant that exists. `earlier` is the copy that it has from a restore.
@@ -199,9 +186,11 @@ impl Part {
     ) -> Result<bool, CellError> {
         let is_own_home = home.cell == own.cell;
         let is_kept = match (earlier, target) {
-            (Some(it), _) => {
-                it.head_after.is_some() && it.age >= own.age && !home.start().is_forced
+            (Some(Restored { stage: Stage::Used, .. }), _) => true,
+            (Some(Restored { stage: Stage::Done(_), age, .. }), _) => {
+                *age >= own.age && !home.start().is_forced
             }
+            (Some(_), _) => false,
             (None, Target::Same { is_named }) => !(is_own_home && (own.age.is_home || is_named)),
             (None, Target::New) => false,
         };
@@ -218,19 +207,17 @@ impl Part {
                 home.cell
             ))),
             None => Ok(false),
-            Some(Restored { head_after: None, cell, .. }) if *cell != own.cell => {
-                Err(CellError::Invalid(format!(
-                    "the cell {cell} has not finished restoring the tenant {tenant}: finish that restore \
-                     first; if it was abandoned or {cell} is lost, run `purlin cells remove {tenant}`"
-                )))
-            }
-            Some(Restored { head_after: None, .. }) => Ok(true),
-            Some(Restored { age, head_after: Some(restored), .. }) => {
+            Some(Restored { age, stage: Stage::Done(restored), .. }) => {
                 let head = self.head(tenant).await?;
                 // A failover has lost a part of the restored copy, and no client has written since.
                 let is_cut_short = head < *restored && head == home.start().position;
                 Ok(is_cut_short || (own.age > *age && head == *restored))
             }
+            Some(it) if it.cell == own.cell && it.age == own.age => Ok(true),
+            Some(Restored { cell, .. }) => Err(CellError::Invalid(format!(
+                "the cell {cell} has not finished restoring the tenant {tenant} from another backup: finish that \
+                 restore first; if it was abandoned or {cell} is lost, run `purlin cells remove {tenant}`"
+            ))),
         }
     }
 
@@ -280,9 +267,15 @@ impl Part {
         match plan {
             Plan::Skip => return Ok(()),
             Plan::Write => drop(global.delete(&unfinished_key(tenant), None).await?),
-            Plan::Replace(own) => {
-                let done = Restored { head_after: Some(self.head(tenant).await?), ..own };
-                global.put(&format!("{RESTORED}{tenant}"), done.encode()).await?;
+            Plan::Replace(own, saved) => {
+                let mut stage = Stage::Done(self.head(tenant).await?);
+                if let Some(saved) = saved {
+                    let present = BTreeSet::from_iter(self.list(tenant, hash).await?);
+                    stage = if present == *saved.lock() { stage } else { Stage::Used };
+                }
+                global
+                    .put(&format!("{RESTORED}{tenant}"), Restored { stage, ..own }.encode())
+                    .await?;
             }
         }
         global.delete(&self.closed_key(&part_of(tenant)), None).await.map(drop)
@@ -307,38 +300,37 @@ impl Part {
         Ok(self.cells.tenant(tenant).read(Read::Changes(Cursor::default())).await?.next.floor)
     }
 
-    async fn clear(&self, tenant: &str) -> Result<(), CellError> {
+    /// Returns `view` of each key of `tenant`.
+    async fn list<T>(
+        &self,
+        tenant: &str,
+        view: impl Fn(&keys::Record) -> T,
+    ) -> Result<Vec<T>, CellError> {
+        let (mut all, mut after) = (Vec::new(), String::new());
         loop {
-            let all = Read::Scan(String::new(), String::new(), 1_000);
-            let mut records = self.cells.tenant(tenant).read(all).await?.records;
-            if records.is_empty() {
-                return Ok(());
+            let page = self
+                .cells
+                .tenant(tenant)
+                .read(Read::Scan(String::new(), after, usize::MAX))
+                .await?;
+            all.extend(page.records.iter().map(&view));
+            match page.records.last().filter(|_| !page.is_last) {
+                Some(last) => after = last.key.clone(),
+                None => return Ok(all),
             }
-            records.iter_mut().for_each(|record| record.value = None);
-            write_all(self.cells.tenant(tenant), records, true).await?;
         }
+    }
+
+    /// Deletes the keys whose last write has a position up to `through`.
+    async fn clear(&self, tenant: &str, through: u64) -> Result<(), CellError> {
+        let deletion = |it: &keys::Record| keys::Record { key: it.key.clone(), value: None, ..*it };
+        let mut deletions = self.list(tenant, deletion).await?;
+        deletions.retain(|it| it.position <= through);
+        write_all(self.cells.tenant(tenant), deletions, None).await
     }
 }
 
 /// Returns the global key that exists from the first page of `tenant` to its last.
 fn unfinished_key(tenant: &str) -> String {
     format!("purlin/restoring/{tenant}")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_encoding_of_a_restored_copy_is_fixed() {
-        let age = Age { epoch: 2, head: 7, is_home: true };
-        for (head_after, text) in
-            [(None, "ff 2 7 true eu 3 unfinished"), (Some(9), "ff 2 7 true eu 3 9")]
-        {
-            let (cell, first_epoch) = ("eu".to_owned(), Epoch(3));
-            let restored = Restored { federation: 255, age, cell, first_epoch, head_after };
-            assert_eq!(restored.encode(), text);
-            assert_eq!(Restored::decode(text.as_bytes()), Some(restored));
-        }
-    }
 }
