@@ -11,6 +11,9 @@ use purlin_server::backup::{Backup, BackupReader, RestoreState};
 
 use super::{download, report::is_exact};
 
+/// The difference of a tenant that only other cells have.
+pub(super) const NO_COPY: &str = "this cell has no copy of it";
+
 /// The parts that differ from the backup, each with the difference.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Differences {
@@ -87,7 +90,7 @@ fn differences(
             {
                 found.failed.insert(part.clone(), "it does not exist".to_owned());
             } else if saved.missing_from(&mut Tally::default()) > 0 {
-                found.merged.insert(part.clone(), "it is not restored in this cell".to_owned());
+                found.merged.insert(part.clone(), NO_COPY.to_owned());
             }
             continue;
         };

@@ -25,7 +25,7 @@ use serde_json::json;
 
 use super::{
     check_selected,
-    compare::{Differences, compare, kind_of},
+    compare::{Differences, NO_COPY, compare, kind_of},
     federation,
     input::Input,
     is_unknown_parameter, omitted, on_node_with_all_data, read_passphrase, report,
@@ -303,6 +303,7 @@ impl Plan {
         federation::note_absent(node, backup, &mut kept, output).await;
         for (part, difference) in kept.iter().take(FAILURES_SHOWN) {
             let cause = match part.as_str() {
+                _ if difference == NO_COPY => "is not compared with the backup",
                 "cells/_crdts" => "is merged with the other values of the federation",
                 _ => "has kept its state from before this restore",
             };

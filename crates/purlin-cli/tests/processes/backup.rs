@@ -253,6 +253,22 @@ fn a_table_and_a_scope_are_restored_beside_their_originals() {
 }
 
 #[test]
+fn the_restore_of_one_part_raises_all_numbers_only_in_another_cluster() {
+    let (old, new) = (with_data(), Cluster::start(1));
+    new.sandbox.wait_for_output("kv ls", "");
+    old.sandbox.expect_exit(0, "backup file");
+    let file = old.sandbox.path("file");
+    for (user, is_raised) in [(&old.sandbox, false), (&new.sandbox, true)] {
+        user.expect_exit(0, &format!("restore {} --only tables/shop --as copy", file.display()));
+        let numbers = [
+            user.json("kv put later 1")["revision"].as_u64(),
+            user.expect_exit(0, "jobs enqueue later").parse().ok(),
+        ];
+        assert_eq!(numbers.map(|it| it.unwrap() > 1 << 40), [is_raised; 2]);
+    }
+}
+
+#[test]
 fn a_backup_passes_through_a_pipe() {
     let (old, new) = (with_data(), Cluster::start(1));
     new.sandbox.wait_for_output("kv ls", "");

@@ -112,6 +112,7 @@ impl Snapshot {
         let summary = BackupSummary {
             cluster: node.config().cluster.name.to_string(),
             cell: node.host().settings().text("cells.name"),
+            history: history(&node),
             node: node.id().name.to_string(),
             taken_at_ms,
             omitted_groups: groups.into_iter().collect(),
@@ -162,6 +163,12 @@ impl Snapshot {
         self.summary.counts.add(&record);
         self.records.push(record);
     }
+}
+
+/// Returns the value of [`BackupSummary::history`] for the cluster of `node`.
+pub(super) fn history(node: &Node) -> Vec<String> {
+    let history = node.transport().history().borrow().clone();
+    history.iter().flat_map(|it| it.numbers()).map(|it| format!("{it:016x}")).collect()
 }
 
 /// Checks that `node` has all selected data. Returns the cluster's Raft groups other than `main`.

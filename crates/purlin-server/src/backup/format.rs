@@ -32,6 +32,9 @@ pub struct BackupSummary {
     /// The name of the cell, if the cluster is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cell: Option<String>,
+    /// The hexadecimal numbers that identify the founding of the cluster. Empty if it has no Raft group.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub history: Vec<String>,
     /// The node that took the backup.
     pub node: String,
     /// When the backup was taken, in Unix milliseconds.

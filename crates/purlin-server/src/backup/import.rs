@@ -10,7 +10,7 @@ use purlin_route::Problem;
 use super::{
     contents,
     crdts::{self, Replace},
-    export::{Snapshot, partial_node},
+    export::{Snapshot, history, partial_node},
     format::{BackupCounts, BackupSummary, Record, RestoreReport, RestoreRequest},
     state::{self, RestoreState},
 };
@@ -36,7 +36,8 @@ pub(crate) async fn begin(
             return Err(state::unfinished(StatusCode::CONFLICT, record.explain()));
         }
         _ => {
-            let merged = prepare(host, request, &selection).await?;
+            let raises_all = may_repeat_numbers(node, summary);
+            let merged = prepare(host, request, (&selection, raises_all)).await?;
             // Positions and job ids continue without a jump after a backup of release 0.1.2, as they did there.
             let kinds = [
                 ("tables", true),
@@ -44,7 +45,9 @@ pub(crate) async fn begin(
                 ("events", summary.is_cut),
                 ("jobs/ids", summary.is_cut),
             ];
-            let kinds = kinds.into_iter().filter(|(kind, skips)| *skips && selection.has(kind));
+            let kinds = kinds
+                .into_iter()
+                .filter(|(kind, skips)| *skips && (raises_all || selection.has(kind)));
             let began_at = host.wall().as_millis() * 1_000;
             let restored_at = kinds.map(|(kind, _)| (kind.to_owned(), began_at)).collect();
             let Some(id) = id else {
@@ -79,12 +82,22 @@ pub(crate) async fn begin(
     Ok(RestoreReport { state: Some(RestoreState::of(record)), unaware, ..RestoreReport::default() })
 }
 
+/// Whether the cluster may issue the numbers of the backup's cluster again, also in the parts that are not selected.
+fn may_repeat_numbers(node: &purlin::Node, summary: &BackupSummary) -> bool {
+    let is_same = history(node).iter().any(|it| summary.history.contains(it));
+    let raised_at = ["jobs/ids", "events"].map(|it| node.host().restoring().restored_at(it));
+    let is_raised =
+        raised_at.iter().all(|it| it.is_some_and(|it| it / 1_000 > summary.taken_at_ms));
+    summary.is_cut && !is_same && !is_raised
+}
+
 /// Checks that the cluster can take the backup, then raises its revision and fencing tokens. Returns the kinds of
 /// parts that have data.
 async fn prepare(
     host: &NodeAdapter,
     request: &RestoreRequest,
-    selection: &Selection,
+    #[cfg_attr(not(feature = "coordination"), expect(unused, reason = "there is no revision"))]
+    (selection, raises_all): (&Selection, bool),
 ) -> Result<Vec<String>, Problem> {
     let summary = &request.summary;
     let highest = summary.revision.max(summary.fencing_token);
@@ -130,8 +143,9 @@ async fn prepare(
     // would be refused as a disk from before the restore.
     let may_mark = has_history(host).await;
     #[cfg(feature = "coordination")]
-    // Raising the revision ends all watches, which the restore of one table must not do.
-    if (selection.has(contents::KEYS)
+    // Raising the revision ends all watches, which the restore of one table into its own cluster must not do.
+    if (raises_all
+        || selection.has(contents::KEYS)
         || selection.only.is_empty()
         || selection.has(contents::PROGRAMS))
         && !super::keys::begin(host.node(), summary).await?

@@ -291,3 +291,19 @@ fn a_repeated_restore_into_a_new_federation_undoes_no_change_of_global_keys_or_e
     });
     assert_eq!(sizes, [5, 5, 60_000]);
 }
+
+#[test]
+fn a_newer_copy_deletes_no_key_from_before_the_first_restore() {
+    let mut old = federation(&["a1"]);
+    let backups = ["1", "2"].map(|key| {
+        move_and_write(&mut old, "a", key);
+        back_up(&mut old, "a1").0
+    });
+    drop(old);
+    let mut world = new_federation();
+    move_and_write(&mut world, "a", "5");
+    for pages in &backups {
+        restore_on(&mut world, "a1", pages).unwrap();
+    }
+    assert_eq!(keys(&mut world), "15");
+}

@@ -174,6 +174,10 @@ impl Part {
             self.clear(tenant, through).await?;
         }
         global.put_if(&key, own.encode(), version).await?;
+        if earlier.is_none() && home.is_some() && self.head(tenant).await? > 0 {
+            // A newer copy would delete the keys that clients have written before.
+            own.stage = Stage::Used;
+        }
         Ok(Plan::Replace(own, earlier.map(|_| Arc::default())))
     }
 
@@ -268,11 +272,12 @@ impl Part {
             Plan::Skip => return Ok(()),
             Plan::Write => drop(global.delete(&unfinished_key(tenant), None).await?),
             Plan::Replace(own, saved) => {
-                let mut stage = Stage::Done(self.head(tenant).await?);
+                let (head, mut is_used) = (self.head(tenant).await?, own.stage == Stage::Used);
                 if let Some(saved) = saved {
                     let present = BTreeSet::from_iter(self.list(tenant, hash).await?);
-                    stage = if present == *saved.lock() { stage } else { Stage::Used };
+                    is_used |= present != *saved.lock();
                 }
+                let stage = if is_used { Stage::Used } else { Stage::Done(head) };
                 global
                     .put(&format!("{RESTORED}{tenant}"), Restored { stage, ..own }.encode())
                     .await?;
