@@ -221,6 +221,8 @@ class BackupSummary(TypedDict):
     counts: BackupCounts
     #: An upper bound of the fencing tokens granted before the backup.
     fencing_token: int
+    #: The hexadecimal numbers that identify the founding of the cluster. Empty if it has no Raft group.
+    history: NotRequired[List[str]]
     #: Whether all Raft groups, embedded stores and PostgreSQL were read at one moment.
     is_cut: NotRequired[bool]
     #: The parts that a partial backup lacks, each with the reason. The first frame does not have them.

@@ -228,6 +228,8 @@ export interface BackupSummary {
   counts: BackupCounts;
   /** An upper bound of the fencing tokens granted before the backup. */
   fencing_token: Int64;
+  /** The hexadecimal numbers that identify the founding of the cluster. Empty if it has no Raft group. */
+  history?: Array<string>;
   /** Whether all Raft groups, embedded stores and PostgreSQL were read at one moment. */
   is_cut?: boolean;
   /** The parts that a partial backup lacks, each with the reason. The first frame does not have them. */

@@ -12,6 +12,30 @@ use purlin_server::backup::Backup;
 
 const OUTBOX: &str = "_outbox";
 
+/// Returns the selection that `backup` was taken with.
+pub(super) fn limits(backup: &Backup) -> Selection {
+    Selection { only: backup.summary.only.clone(), skip: backup.summary.skip.clone() }
+}
+
+/// Returns `targets` without the parts that a backup with `limits` and `contents` has left out. They must stay open.
+pub(super) fn narrowed(targets: &Selection, limits: &Selection, contents: &Contents) -> Selection {
+    let within = |inner: &Selection, outer: &Selection| {
+        let is_within =
+            |it: &&String| outer.only.is_empty() || outer.only.iter().any(|all| matches(all, it));
+        Vec::from_iter(inner.only.iter().filter(is_within).cloned())
+    };
+    let mut narrow = Selection {
+        only: within(targets, limits),
+        skip: [&targets.skip[..], &limits.skip].concat(),
+    };
+    narrow.only.extend(within(limits, targets).into_iter().filter(|it| !targets.only.contains(it)));
+    // A table brings its outbox and its store.
+    let brought =
+        contents.0.keys().filter(|it| targets.has(it) && !limits.has(it) && !limits.skips(it));
+    narrow.only.extend(brought.cloned());
+    narrow
+}
+
 /// Whether [`skipped`] and [`outboxes`] can find anything. They need a further pass over the file.
 pub(super) fn needs_check(selection: &Selection) -> bool {
     selection.skip.iter().any(|it| is_named_by_user(it))
@@ -29,7 +53,7 @@ pub(super) fn skipped<'a>(
     all: &'a Backup,
 ) -> impl Iterator<Item = &'a String> {
     let may_lack = |pattern: &String| {
-        all.summary.selection.is_some() || all.summary.missing.keys().any(|it| matches(it, pattern))
+        !limits(all).is_all() || all.summary.missing.keys().any(|it| matches(it, pattern))
     };
     selection.skip.iter().filter(move |it| is_named_by_user(it) && !may_lack(it))
 }
@@ -37,7 +61,8 @@ pub(super) fn skipped<'a>(
 /// Names each `included` part that a pattern of `--skip` almost matches. A node does not say which parts it has skipped.
 pub(super) fn mistyped(selection: &Selection, included: &Contents) -> Vec<String> {
     let describe = |pattern: &String| {
-        let near = nearest(pattern, included.0.keys(), Nearness::Edits(2))?;
+        let edits = pattern.rsplit('/').next().map_or(0, |name| (name.len() / 3).min(2));
+        let near = nearest(pattern, included.0.keys(), Nearness::Edits(edits))?;
         Some(format!("the backup includes {near}, which --skip {pattern} does not match"))
     };
     selection.skip.iter().filter(|it| is_named_by_user(it)).filter_map(describe).collect()
@@ -63,6 +88,25 @@ pub(super) fn outboxes(selection: &Selection, all: &Contents) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_restore_selects_only_what_the_backup_has_selected_too() {
+        let mut contents = Contents::default();
+        contents.of("tables/_outbox");
+        let narrow = |targets, (only, skip)| {
+            let [targets, limits] =
+                [(targets, None), (only, skip)].map(|it| Selection::parse(it.0, it.1).unwrap());
+            narrowed(&targets, &limits, &contents).to_string()
+        };
+        assert_eq!(narrow(None, (None, None)), "all parts");
+        assert_eq!(narrow(None, (None, Some("jobs"))), "all parts except jobs");
+        assert_eq!(narrow(None, (Some("tables/a,jobs"), None)), "tables/a, jobs, tables/_outbox");
+        assert_eq!(
+            narrow(Some("events,jobs"), (Some("events/a,jobs,keys"), None)),
+            "jobs, events/a"
+        );
+        assert_eq!(narrow(Some("tables/a"), (Some("tables"), None)), "tables/a");
+    }
 
     #[test]
     fn a_part_is_named_if_a_skipped_name_is_almost_its_own() {

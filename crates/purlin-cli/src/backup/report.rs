@@ -87,7 +87,8 @@ pub(super) fn lines(headline: &str, backup: &Backup) -> Vec<String> {
             lines.push(format!("{kind} not included: {}", names.join(", ")));
         }
     }
-    lines.extend(summary.selection.iter().map(|it| format!("the backup was limited to {it}")));
+    let limits = super::omitted::limits(backup);
+    lines.extend((!limits.is_all()).then(|| format!("the backup was limited to {limits}")));
     lines.extend(
         summary
             .missing

@@ -194,6 +194,10 @@ impl Plan {
         }
         drop(progress);
         notes.iter().for_each(|it| output.note(it));
+        let targets = match edit.new_name {
+            Some(_) => targets,
+            None => omitted::narrowed(&targets, &omitted::limits(&backup), &backup.contents),
+        };
         let has_programs =
             targets.has(PROGRAMS) && !args.skip_programs && backup.all_counts.programs > 0;
         Ok(Self { path, input, edit, backup, targets, has_programs })

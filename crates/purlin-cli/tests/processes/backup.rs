@@ -256,7 +256,9 @@ fn a_table_and_a_scope_are_restored_beside_their_originals() {
 fn the_restore_of_one_part_raises_all_numbers_only_in_another_cluster() {
     let (old, new) = (with_data(), Cluster::start(1));
     new.sandbox.wait_for_output("kv ls", "");
-    old.sandbox.expect_exit(0, "backup file");
+    wait_until("the cluster has founded its history", TIMEOUT, || {
+        old.sandbox.json("backup file")["summary"].get("history").map(drop)
+    });
     let file = old.sandbox.path("file");
     for (user, is_raised) in [(&old.sandbox, false), (&new.sandbox, true)] {
         user.expect_exit(0, &format!("restore {} --only tables/shop --as copy", file.display()));
@@ -266,6 +268,16 @@ fn the_restore_of_one_part_raises_all_numbers_only_in_another_cluster() {
         ];
         assert_eq!(numbers.map(|it| it.unwrap() > 1 << 40), [is_raised; 2]);
     }
+}
+
+#[test]
+fn the_restore_of_a_limited_backup_concerns_only_its_parts() {
+    let cluster = with_data();
+    let user = &cluster.sandbox;
+    user.expect_exit(0, "backup file --only tables/shop");
+    user.expect_exit(0, "table drop shop");
+    user.expect_exit(0, "restore file --paused");
+    assert!(user.expect_exit(0, "restore --resume").ends_with("work of tables/shop"));
 }
 
 #[test]

@@ -44,7 +44,7 @@ impl Snapshot {
         may_be_partial: bool,
         restore: Option<&str>,
     ) -> Result<Self, Problem> {
-        let (node, text) = (host.node(), (!selection.is_all()).then(|| selection.to_string()));
+        let (node, Selection { only, skip }) = (host.node(), selection.clone());
         let unfinished = node
             .host()
             .restoring()
@@ -66,7 +66,7 @@ impl Snapshot {
         unfinished.inspect(|record| _ = source.omit(closed, record.explain()));
         let mut snapshot = Self::read(node, source, groups, early).await?;
         snapshot.records.extend(live.take_omissions().into_iter().map(Record::from));
-        snapshot.summary.selection = text;
+        (snapshot.summary.only, snapshot.summary.skip) = (only, skip);
         Ok(snapshot)
     }
 

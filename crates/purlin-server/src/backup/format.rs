@@ -57,9 +57,12 @@ pub struct BackupSummary {
     /// Whether all Raft groups, embedded stores and PostgreSQL were read at one moment.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_cut: bool,
-    /// The parts to which the backup was limited, as text.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub selection: Option<String>,
+    /// The patterns of `only` that the backup was taken with.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub only: Vec<String>,
+    /// The patterns of `skip` that the backup was taken with.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skip: Vec<String>,
     /// The parts that a partial backup lacks, each with the reason. The first frame does not have them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub missing: BTreeMap<String, String>,

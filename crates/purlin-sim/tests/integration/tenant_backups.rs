@@ -22,8 +22,13 @@ use crate::{
 
 /// Returns the pages of a backup that may be partial, and the parts that it lacks.
 fn back_up(world: &mut World, host: &str) -> (Vec<Page>, Vec<String>) {
+    back_up_without(world, host, None)
+}
+
+fn back_up_without(world: &mut World, host: &str, skip: Option<&str>) -> (Vec<Page>, Vec<String>) {
+    let selection = Selection::parse(None, skip).unwrap();
     let take = async |node: Node| {
-        let source = Source::new(cut(&node).await.ok(), Selection::default(), true);
+        let source = Source::new(cut(&node).await.ok(), selection, true);
         let pages = pages_from(&node, "cells", &source).await;
         (pages, source.take_omissions().into_iter().map(|it| it.part).collect())
     };
@@ -306,4 +311,14 @@ fn a_newer_copy_deletes_no_key_from_before_the_first_restore() {
         restore_on(&mut world, "a1", pages).unwrap();
     }
     assert_eq!(keys(&mut world), "15");
+}
+
+#[test]
+fn a_backup_that_skips_a_tenant_does_not_stand_for_it() {
+    let mut world = federation(&["a1"]);
+    move_and_write(&mut world, "a", "1");
+    back_up(&mut world, "a1");
+    move_and_write(&mut world, "b", "2");
+    assert_eq!(back_up_without(&mut world, "b1", Some("cells/t")).1, [""; 0]);
+    assert_eq!(back_up(&mut world, "a1").1, ["cells/t"]);
 }

@@ -7,6 +7,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use purlin_core::Fnv1a;
+use purlin_host::selection::Selection;
 
 use super::{HOMES, part_of};
 use crate::{
@@ -110,16 +111,20 @@ fn assess(
     (saved(me).filter(|_| is_lost).or(Some(Saved::Nothing)), is_lost)
 }
 
-/// Records this cell's backup, which has `copies`. Returns the parts that make it partial, each with the explanation.
+/// Records this cell's backup, which has the selected `copies`. Returns the parts that make it partial, each with the explanation.
 pub(super) async fn record(
     cells: &Cells,
     copies: &BTreeMap<String, Progress>,
+    selection: &Selection,
 ) -> Result<Vec<(String, String)>, CellError> {
     let (me, mut has_written) = (cells.name().unwrap_or_default(), false);
     loop {
         let (homes, latest) = (homes(cells).await?, latest(cells).await?);
         let (mut own, mut lost) = (Coverage::default(), Vec::new());
-        for (tenant, home) in homes.iter().filter(|it| it.1.phase() != Some(Phase::Removal)) {
+        for (tenant, home) in &homes {
+            if home.phase() == Some(Phase::Removal) || !selection.has(&part_of(tenant)) {
+                continue;
+            }
             let (saved, is_lost) = assess(me, (tenant, home), copies.get(tenant), &latest);
             own.0.extend(saved.map(|it| (id(tenant, home), it)));
             lost.extend(is_lost.then(|| explain(me, (tenant, home), copies.contains_key(tenant))));

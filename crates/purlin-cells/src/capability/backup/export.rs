@@ -76,8 +76,7 @@ async fn check_coverage(
     source: &Source,
     copies: &BTreeMap<String, Progress>,
 ) -> Result<Vec<Step>, CellError> {
-    let lost = coverage::record(&part.cells, copies).await?.into_iter();
-    for (name, why) in lost.filter(|it| source.selection.has(&it.0)) {
+    for (name, why) in coverage::record(&part.cells, copies, &source.selection).await? {
         source.omit([name], CellError::Invalid(why))?;
     }
     Ok(Vec::new())
