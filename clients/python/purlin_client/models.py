@@ -235,12 +235,14 @@ class BackupSummary(TypedDict):
     omitted_leased_keys: int
     #: The programs omitted because they must run only once.
     omitted_programs: List[str]
+    #: The patterns of `only` that the backup was taken with.
+    only: NotRequired[List[str]]
     #: The capabilities whose pages follow the other records.
     parts: NotRequired[List[str]]
     #: The revision at which all keys were read.
     revision: int
-    #: The parts to which the backup was limited, as text.
-    selection: NotRequired[str | None]
+    #: The patterns of `skip` that the backup was taken with.
+    skip: NotRequired[List[str]]
     #: When the backup was taken, in Unix milliseconds.
     taken_at_ms: int
 

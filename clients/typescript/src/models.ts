@@ -242,12 +242,14 @@ export interface BackupSummary {
   omitted_leased_keys: Int64;
   /** The programs omitted because they must run only once. */
   omitted_programs: Array<string>;
+  /** The patterns of `only` that the backup was taken with. */
+  only?: Array<string>;
   /** The capabilities whose pages follow the other records. */
   parts?: Array<string>;
   /** The revision at which all keys were read. */
   revision: Int64;
-  /** The parts to which the backup was limited, as text. */
-  selection?: string | null;
+  /** The patterns of `skip` that the backup was taken with. */
+  skip?: Array<string>;
   /** When the backup was taken, in Unix milliseconds. */
   taken_at_ms: Int64;
 }
