@@ -1,15 +1,83 @@
-//! Tells what a restore has changed in a cell's exports, and which tenants the federation still lacks.
+//! Checks that a backup belongs to a cell, and tells which exports its restore has added and which tenants are still missing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
+use purlin::host::selection::Selection;
 use purlin_api::cells::{ExportReport, GetStatus, ListTenants};
-use purlin_command::{Client, Failure, Output};
+use purlin_command::{Client, CommandResult, Failure, Output};
 use purlin_server::backup::Backup;
+use tokio::time::{Instant, sleep};
 
 use super::report::names;
 
-pub(super) const EXPORTS: &str = "cells/_exports";
+const EXPORTS: &str = "cells/_exports";
 const HOMES: &str = "cells/_homes";
+/// The parts that would send a cell's data to the receivers of another.
+const OWN_PARTS: [&str; 2] = [EXPORTS, "cells/_crdts"];
+/// How long a cell that has just started may take to learn the others.
+const JOIN_WITHIN: Duration = Duration::from_secs(20);
+
+/// Whether the federation of the cell `here` has the cell `name`. `None` until `here` has joined it.
+fn has_cell(name: &str, here: &str, cells: &[&str], voters: &[String]) -> Option<bool> {
+    let is_voter =
+        voters.iter().any(|it| it.strip_prefix(name).is_some_and(|it| it.starts_with("--")));
+    let is_known = is_voter || cells.contains(&name);
+    (is_known || cells.contains(&here)).then_some(is_known)
+}
+
+/// Refuses the backup of another cell of the federation.
+pub(super) async fn check_cell(
+    node: &Client,
+    (path, backup): (&str, &Backup),
+    targets: &Selection,
+    output: &mut Output,
+) -> CommandResult {
+    let Some(own) =
+        backup.summary.cell.as_ref().filter(|_| OWN_PARTS.iter().any(|it| targets.has(it)))
+    else {
+        return Ok(());
+    };
+    let deadline = Instant::now() + JOIN_WITHIN;
+    let reason = loop {
+        let unknown = match node.call(GetStatus::new(), ()).await {
+            Ok(status) if status.cell == *own => return Ok(()),
+            Ok(status) => {
+                let (cell, cells) =
+                    (&status.cell, Vec::from_iter(status.cells.iter().map(|it| &*it.name)));
+                match has_cell(own, cell, &cells, &status.global_voters) {
+                    Some(true) => {
+                        break format!(
+                            "this is the cell {cell}: restore it through a node of {own}"
+                        );
+                    }
+                    Some(false) => {
+                        output.note(&format!(
+                            "the federation has no cell {own}, so {cell} gets its data"
+                        ));
+                        return Ok(());
+                    }
+                    None => format!("the cell {cell} has not joined its federation"),
+                }
+            }
+            Err(failure) if failure.word() == "unavailable" => {
+                "no gateway of this cell is active".to_owned()
+            }
+            // The restore of those parts reports why there is no status.
+            Err(_) => return Ok(()),
+        };
+        if Instant::now() >= deadline {
+            break format!("{unknown}: see `purlin cells ls`");
+        }
+        sleep(JOIN_WITHIN / 100).await;
+    };
+    Err(Failure::NotDone(format!(
+        "{path} is a backup of the cell {own}, and {reason}, or pass --skip {}",
+        OWN_PARTS.join(",")
+    )))
+}
 
 /// Returns the exports of the cell. The restore of its parts reports why there is no status.
 pub(super) async fn exports(node: &Client, backup: &Backup) -> Vec<ExportReport> {
@@ -81,5 +149,18 @@ async fn tenants(node: &Client) -> Result<BTreeSet<String>, Failure> {
         tenants.extend(page.tenants.into_iter().map(|it| it.tenant));
         let Some(next) = page.next else { return Ok(tenants) };
         request = ListTenants::new().after(next);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cell_counts_as_absent_only_once_this_one_has_joined() {
+        assert_eq!(has_cell("us", "eu", &[], &[]), None);
+        assert_eq!(has_cell("us", "eu", &[], &["us--n1".to_owned()]), Some(true));
+        assert_eq!(has_cell("us", "eu", &["eu", "us"], &[]), Some(true));
+        assert_eq!(has_cell("us", "eu", &["eu"], &["usa--n1".to_owned()]), Some(false));
     }
 }

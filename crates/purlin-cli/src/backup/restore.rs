@@ -11,10 +11,7 @@ use purlin::{
         selection::{Selection, matches},
     },
 };
-use purlin_api::{
-    cells::{self, CellsReport},
-    review,
-};
+use purlin_api::review;
 use purlin_client::Request;
 use purlin_command::{Client, CommandResult, Failure, Global, Output, progress::progress_bar};
 use purlin_server::{
@@ -38,7 +35,6 @@ const STEP_WITHIN: Duration = Duration::from_secs(90);
 /// The number of failed records that are listed with their reason.
 const FAILURES_SHOWN: usize = 100;
 const PROGRAMS: &str = "programs";
-const CELL_PARTS: [&str; 2] = [federation::EXPORTS, "cells/_crdts"];
 
 /// A verified file, and what is restored of it.
 struct Plan {
@@ -64,7 +60,13 @@ pub(crate) async fn restore(
     if args.check {
         return check(&plan, output);
     }
-    plan.check_cell(&Client::new(global)?).await?;
+    federation::check_cell(
+        &Client::new(global)?,
+        (&plan.path, &plan.backup),
+        &plan.targets,
+        output,
+    )
+    .await?;
     let exports = federation::exports(&Client::new(global)?, &plan.backup).await;
     let origin = origin_client(global, args, &plan.backup.summary).await?;
     let (node, begun) =
@@ -203,27 +205,6 @@ impl Plan {
         Ok(Self { path, input, edit, backup, targets, has_programs })
     }
 
-    /// Refuses the backup of another cell of the federation. Its exports would send this cell's data to other receivers.
-    async fn check_cell(&self, client: &Client) -> CommandResult {
-        let has_exports = CELL_PARTS.iter().any(|part| self.targets.has(part));
-        let Some(own) = self.backup.summary.cell.as_ref().filter(|_| has_exports) else {
-            return Ok(());
-        };
-        // The restore of those parts reports why there is no status.
-        let Ok(CellsReport { cell, cells, .. }) = client.call(cells::GetStatus::new(), ()).await
-        else {
-            return Ok(());
-        };
-        if cell == *own || cells.iter().all(|it| it.name != *own) {
-            return Ok(());
-        }
-        Err(Failure::NotDone(format!(
-            "{} is a backup of the cell {own}, and this is the cell {cell}: restore it through a node of {own}, or pass --skip {}",
-            self.path,
-            CELL_PARTS.join(",")
-        )))
-    }
-
     /// Identifies the backup and the selected parts, so that the same command continues an interrupted restore.
     fn id(&self) -> String {
         let BackupSummary { cluster, node, taken_at_ms, revision, .. } = &self.backup.summary;
@@ -322,7 +303,10 @@ impl Plan {
             (expired > 0).then(|| format!("records skipped because they have expired: {expired}")),
         );
         if args.paused {
-            lines.push("jobs, subscriptions and pipelines are paused: start them with `purlin restore --resume`".to_owned());
+            lines.push(format!(
+                "the jobs, subscriptions and pipelines of {} are paused: start them with `purlin restore --resume`",
+                self.targets
+            ));
         }
         if args.paused && self.has_programs {
             lines.push(format!(
