@@ -94,3 +94,28 @@ fn make_a_hole(user: &Sandbox) {
         "{out}"
     );
 }
+
+#[test]
+fn a_source_that_has_read_beyond_a_backup_delivers_the_rows_of_its_restore() {
+    let sandbox = Sandbox::new();
+    let file = "[pipelines.p]\nsource = { table = \"t\" }\nsink = { file = \"out.jsonl\" }\n";
+    fs::write(sandbox.path("work.toml"), file).unwrap();
+    let cluster = Cluster::start_with(sandbox, 1, &["--work", "work.toml"]);
+    let user = &cluster.sandbox;
+    let wait_for = |value: &str| {
+        wait_until("the sink ends with the row", TIMEOUT, || {
+            let text = fs::read_to_string(user.path("out.jsonl")).ok()?;
+            text.lines().last()?.contains(value).then_some(())
+        });
+    };
+    user.wait_for_output("table create t --key id", "");
+    user.expect_exit(0, r#"table put t {"id":1,"v":"good"}"#);
+    user.wait_for_output("pipeline audit p --since 1h", "1 read, 1 done");
+    user.expect_exit(0, "backup file");
+    user.expect_exit(0, r#"table put t {"id":1,"v":"bad"}"#);
+    user.wait_for_output("pipeline audit p --since 1h", "2 read, 2 done");
+    wait_for("bad");
+    user.expect_exit(0, "table drop t");
+    user.expect_exit(0, "restore file --only tables/t");
+    wait_for("good");
+}

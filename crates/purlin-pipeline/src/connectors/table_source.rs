@@ -84,7 +84,11 @@ impl TableSource {
         let is_due = |tail: &Tail| {
             start <= tail.rewritten && ledger.start.is_some_and(|first| first <= tail.through + 1)
         };
-        if let Some(tail) = table.tail().await.map_err(Failure::unavailable)?.filter(is_due) {
+        if let Some(tail) = table.tail().await.map_err(Failure::unavailable)?.filter(is_due)
+            // So they are to one that has read the former table beyond the backup.
+            && (start <= tail.through + 1
+                || start > table.oldest_after(0).await.map_err(Failure::unavailable)?)
+        {
             Box::pin(cross_restore(&table, &tail, &log)).await.map_err(Failure::unavailable)?;
         }
         let Err(error) = tokio::select! {

@@ -322,3 +322,12 @@ fn a_backup_that_skips_a_tenant_does_not_stand_for_it() {
     assert_eq!(back_up_without(&mut world, "b1", Some("cells/t")).1, [""; 0]);
     assert_eq!(back_up(&mut world, "a1").1, ["cells/t"]);
 }
+
+#[test]
+fn a_tenant_that_moves_to_a_cell_that_has_skipped_it_makes_a_first_backup_partial() {
+    let mut world = federation(&["a1"]);
+    move_and_write(&mut world, "a", "1");
+    back_up_without(&mut world, "b1", Some("cells/t"));
+    move_and_write(&mut world, "b", "2");
+    assert_eq!(back_up(&mut world, "a1").1, ["cells/t"]);
+}

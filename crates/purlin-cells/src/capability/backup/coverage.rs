@@ -122,7 +122,11 @@ pub(super) async fn record(
         let (homes, latest) = (homes(cells).await?, latest(cells).await?);
         let (mut own, mut lost) = (Coverage::default(), Vec::new());
         for (tenant, home) in &homes {
-            if home.phase() == Some(Phase::Removal) || !selection.has(&part_of(tenant)) {
+            if home.phase() == Some(Phase::Removal) {
+                continue;
+            } else if !selection.has(&part_of(tenant)) {
+                // An entry of the home would make the backups of all other cells partial.
+                own.0.extend((home.cell != me).then(|| (id(tenant, home), Saved::Nothing)));
                 continue;
             }
             let (saved, is_lost) = assess(me, (tenant, home), copies.get(tenant), &latest);
