@@ -85,7 +85,7 @@ impl TableSource {
             start <= tail.rewritten && ledger.start.is_some_and(|first| first <= tail.through + 1)
         };
         if let Some(tail) = table.tail().await.map_err(Failure::unavailable)?.filter(is_due)
-            // So they are to one that has read the former table beyond the backup.
+            // The restored rows are also new to a pipeline that has read the dropped table beyond the backup.
             && (start <= tail.through + 1
                 || start > table.oldest_after(0).await.map_err(Failure::unavailable)?)
         {

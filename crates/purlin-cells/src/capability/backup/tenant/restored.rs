@@ -10,7 +10,7 @@ use crate::state::{Epoch, directory::Assignment};
 /// The start of these keys. A backup omits them.
 pub(crate) const RESTORED: &str = "purlin/restored-tenant/";
 
-/// Which copy of a tenant a backup has. A newer one is greater, and so is the home's among equal ones.
+/// The age of a tenant's copy in a backup. A newer copy is greater. Of two equal copies, the home's is greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub(crate) struct Age {
     #[n(0)]
