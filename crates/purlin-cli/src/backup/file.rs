@@ -5,6 +5,7 @@
 //! Format 2 has the same header, and is for backups with pages: see [`super::segments`].
 
 use std::{
+    ffi::OsStr,
     fs::{self, File, OpenOptions},
     io::{self, Read as _, Write},
     num::NonZeroU32,
@@ -173,7 +174,7 @@ pub(super) fn check_destination(path: &Path) -> io::Result<()> {
     }
 }
 
-/// A file that is being written beside its destination. Dropping it removes it.
+/// A file that is being written beside its destination. It is locked, and dropping it removes it.
 pub(super) struct PartialFile {
     file: File,
     path: PathBuf,
@@ -182,9 +183,12 @@ pub(super) struct PartialFile {
 impl PartialFile {
     /// Creates the file under a random name, so that two backups to `destination` can run at once.
     pub(super) fn create(destination: &Path) -> io::Result<Self> {
+        remove_abandoned(destination).ok();
         let path =
             destination.with_added_extension(format!("{}.partial", files::random_hex::<4>()));
         let file = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&path)?;
+        // On a file system without locks, no other backup can lock and remove it either.
+        file.lock().ok();
         Ok(Self { file, path })
     }
 
@@ -211,6 +215,26 @@ impl Drop for PartialFile {
         // After a commit, the path no longer exists.
         drop(fs::remove_file(&self.path));
     }
+}
+
+/// Removes the partial files of killed backups to `destination`.
+fn remove_abandoned(destination: &Path) -> io::Result<()> {
+    let is_random =
+        |it: &OsStr| it.len() == 8 && it.as_encoded_bytes().iter().all(u8::is_ascii_hexdigit);
+    for entry in fs::read_dir(destination.with_file_name("."))? {
+        let entry = entry?;
+        let (path, stem) = (entry.path(), entry.path().with_extension(""));
+        // An empty file may be so new that it has no lock yet.
+        if path.extension().is_some_and(|it| it == "partial")
+            && stem.extension().is_some_and(is_random)
+            && stem.file_stem() == destination.file_name()
+            && entry.metadata().is_ok_and(|it| it.is_file() && it.len() > 0)
+            && File::open(&path).is_ok_and(|it| it.try_lock().is_ok())
+        {
+            fs::remove_file(path)?;
+        }
+    }
+    Ok(())
 }
 
 fn directory_of(path: &Path) -> io::Result<File> {
@@ -270,6 +294,20 @@ mod tests {
         PartialFile::create(&path).unwrap().write_all(b"later").unwrap();
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
         assert_eq!(fs::read(&path).unwrap(), b"earlier");
+    }
+
+    #[test]
+    fn a_backup_removes_only_the_partial_files_of_killed_backups_to_its_name() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a.purlin");
+        let mut running = PartialFile::create(&path).unwrap();
+        running.write_all(b"data").unwrap();
+        let names =
+            ["a.purlin.0123abcd.partial", "b.purlin.0123abcd.partial", "a.purlin.x.partial"];
+        names.iter().for_each(|it| fs::write(dir.path().join(it), b"data").unwrap());
+        write(&path, b"data").unwrap();
+        assert_eq!(names.map(|it| dir.path().join(it).exists()), [false, true, true]);
+        running.commit(&path).unwrap();
     }
 
     #[test]

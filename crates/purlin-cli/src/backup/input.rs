@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use purlin::host::contents::Edit;
 use purlin_command::files::{self, Secret};
-use purlin_server::backup::{Backup, BackupPage, BackupReader};
+use purlin_server::backup::{Backup, BackupPage, BackupReader, BackupSummary};
 
 use super::file::{self, Contents};
 
@@ -23,6 +23,8 @@ pub(super) struct Input<R = File> {
     contents: Contents<R>,
     /// The total size of the selected pages.
     pub(super) page_bytes: u64,
+    /// The first page of each selected scope. It fails if the cluster's scope has other events.
+    pub(super) origins: Vec<BackupPage>,
     /// Whether the current pass has read a file of format 1.
     is_read: bool,
 }
@@ -45,19 +47,40 @@ impl Input {
                 )
             })?;
         }
-        Ok(Self { contents: file::open(source, passphrase)?, page_bytes: 0, is_read: false })
+        Ok(Self::new(file::open(source, passphrase)?))
     }
 }
 
 impl<R: Read + Seek + Send + 'static> Input<R> {
+    fn new(contents: Contents<R>) -> Self {
+        Self { contents, page_bytes: 0, origins: Vec::new(), is_read: false }
+    }
+
+    /// Reads only the start of the file.
+    pub(super) fn summary(mut self) -> Option<BackupSummary> {
+        let mut reader = BackupReader::without_records();
+        while reader.summary().is_none() {
+            reader.push(&self.next_chunk().ok()??).ok()?;
+        }
+        reader.summary().cloned()
+    }
+
     /// Reads the whole file, and returns the selected records other than pages.
     pub(super) fn verify(&mut self, edit: &Edit, on_bytes: impl Fn(u64)) -> Result<Backup, String> {
         let mut reader = BackupReader::new().with_edit(edit.clone());
         self.rewind()?;
-        self.page_bytes = 0;
+        (self.page_bytes, self.origins) = (0, Vec::new());
         while let Some(chunk) = self.next_chunk()? {
-            let pages = reader.push(&chunk).map_err(text)?;
-            self.page_bytes += pages.iter().map(|page| page.batch.len() as u64).sum::<u64>();
+            for mut page in reader.push(&chunk).map_err(text)? {
+                self.page_bytes += page.batch.len() as u64;
+                if page.capability == "events"
+                    && self.origins.last().is_none_or(|it| it.parts != page.parts)
+                {
+                    // The batch shares the memory of its segment.
+                    page.batch = Bytes::copy_from_slice(&page.batch);
+                    self.origins.push(page);
+                }
+            }
             on_bytes(chunk.len() as u64);
         }
         reader.finish().map_err(text)
@@ -73,7 +96,7 @@ impl<R: Read + Seek + Send + 'static> Input<R> {
         let mut ready = Vec::new().into_iter();
         self.rewind()?;
         let contents = std::mem::replace(&mut self.contents, Contents::Whole(Bytes::new()));
-        let mut input = Self { contents, page_bytes: 0, is_read: false };
+        let mut input = Self::new(contents);
         let mut next = move || loop {
             if let Some(page) = ready.next() {
                 return Ok(Some(page));
@@ -132,7 +155,6 @@ mod tests {
     use std::io::Cursor;
 
     use purlin::host::selection::Selection;
-    use purlin_server::backup::BackupSummary;
 
     use super::*;
     use crate::backup::{
@@ -155,7 +177,7 @@ mod tests {
         let source = Cursor::new(writer.finish().unwrap());
         let header = Header::open(&source.get_ref()[..HEADER_BYTES], None).unwrap();
         let contents = Contents::Segments(Box::new(SegmentReader::new(source, header)));
-        Input { contents, page_bytes: 0, is_read: false }
+        Input::new(contents)
     }
 
     #[test]

@@ -26,7 +26,7 @@ use super::{
     federation,
     input::Input,
     is_unknown_parameter, omitted, on_node_with_all_data, read_passphrase, report,
-    upload::Upload,
+    upload::{PIPELINES, Upload},
 };
 use crate::args::RestoreArgs;
 
@@ -260,6 +260,9 @@ impl Plan {
             backup.data.iter().map(Bytes::len).sum::<usize>() as u64 + self.input.page_bytes,
         );
         upload.send_records(backup, args.overwrite, |it| progress.inc(it), output).await?;
+        if backup.contents.0.contains_key(PIPELINES) {
+            upload.check_scopes(std::mem::take(&mut self.input.origins), output).await?;
+        }
         let pages = self.input.pages(&self.edit).map_err(unreadable)?;
         upload.send_pages(pages, |it| progress.inc(it), output).await?;
         drop(progress);

@@ -17,13 +17,14 @@ use purlin_command::{
     Client, CommandResult, Failure, Output, files::Secret, output::human_bytes,
     progress::progress_bar,
 };
-use purlin_server::backup::{Backup, BackupReader};
+use purlin_server::backup::{Backup, BackupReader, BackupSummary};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{
     check_selected, download,
     file::{self, PartialFile},
+    input::Input,
     is_unknown_parameter, omitted, on_node_with_all_data, read_passphrase, report,
     segments::SegmentWriter,
 };
@@ -118,14 +119,16 @@ async fn take(
     check_selected(selection.only.iter().filter(|it| it.contains('/')), &backup, "the cluster")?;
     omitted::mistyped(&selection, &backup.contents).iter().for_each(|it| output.note(it));
     let is_partial = !backup.summary.missing.is_empty();
-    let path = match target {
-        Target::File(file) => commit(file, &args.file, is_partial).map_err(failed)?,
-        Target::Pipe(_) => args.file.clone(),
+    let (path, earlier) = match target {
+        Target::File(file) => {
+            commit(file, &args.file, &backup.summary, passphrase.as_ref()).map_err(failed)?
+        }
+        Target::Pipe(_) => (args.file.clone(), None),
     };
     if selection.only.is_empty() {
         report::record_or_warn(&node, DrillKind::Backup, !is_partial, &backup, output).await;
     }
-    print(&path, (bytes, passphrase.is_some(), is_pipe), &backup, output)?;
+    print((&path, earlier), (bytes, passphrase.is_some(), is_pipe), &backup, output)?;
     if !is_partial {
         return Ok(());
     }
@@ -212,16 +215,45 @@ async fn save(
     Ok(Ok((backup, written.map_err(failed)?)))
 }
 
-/// Returns the file's name. A partial backup does not replace an earlier one, which may be the last complete one.
-fn commit(file: PartialFile, path: &Path, is_partial: bool) -> io::Result<PathBuf> {
-    let is_taken = is_partial && fs::metadata(path).is_ok_and(|it| it.len() > 0);
+/// Returns the file's name, and the new name of the earlier file if that was kept.
+///
+/// The earlier file may be the last that has the data. So a partial backup does not replace it, and neither does the
+/// backup of another cluster, which may be an empty replacement.
+fn commit(
+    file: PartialFile,
+    path: &Path,
+    summary: &BackupSummary,
+    passphrase: Option<&Secret>,
+) -> io::Result<(PathBuf, Option<PathBuf>)> {
+    let is_taken = !summary.missing.is_empty() && fs::metadata(path).is_ok_and(|it| it.len() > 0);
     let path = if is_taken { path.with_added_extension("incomplete") } else { path.to_owned() };
     file::check_destination(&path)?;
-    file.commit(&path).map(|()| path)
+    let read = |passphrase| Input::open(&path, passphrase, drop).ok()?.summary();
+    let earlier = read(None).or_else(|| read(Some(passphrase?)));
+    let kept = earlier
+        .and_then(|it| other_history(&it, summary))
+        .map(|history| path.with_added_extension(format!("earlier-{history}")));
+    if let Some(kept) = &kept {
+        file::check_destination(kept)?;
+        // The link leaves no moment without the file, but not all file systems have links.
+        fs::hard_link(&path, kept).or_else(|_| fs::rename(&path, kept))?;
+    }
+    file.commit(&path).map(|()| (path, kept))
+}
+
+/// Returns a name for the history of `earlier`, unless `later` continues it.
+fn other_history(earlier: &BackupSummary, later: &BackupSummary) -> Option<String> {
+    if earlier.history.iter().any(|it| later.history.contains(it)) {
+        return None;
+    }
+    // A backup of release 0.1.2 has no history.
+    let has_fallen = later.revision < earlier.revision;
+    let name = earlier.history.first().filter(|it| it.bytes().all(|it| it.is_ascii_hexdigit()));
+    name.cloned().or_else(|| has_fallen.then(|| earlier.revision.to_string()))
 }
 
 fn print(
-    path: &Path,
+    (path, earlier): (&Path, Option<PathBuf>),
     (bytes, encrypted, is_pipe): (u64, bool, bool),
     backup: &Backup,
     output: &mut Output,
@@ -230,8 +262,12 @@ fn print(
     if !backup.summary.is_cut {
         output.note("a member runs an earlier release, so the parts of this backup are from different moments");
     }
-    let document =
+    let mut document =
         report::document(json!({ "file": path, "bytes": bytes, "encrypted": encrypted }), backup);
+    if let Some(earlier) = earlier.map(|it| it.display().to_string()) {
+        output.note(&format!("{path} was a backup of another cluster, and is kept as {earlier}"));
+        document["earlier"] = json!(earlier);
+    }
     let encryption = if encrypted { "encrypted" } else { "not encrypted" };
     let lines =
         report::lines(&format!("wrote {path} ({}, {encryption})", human_bytes(bytes)), backup);

@@ -24,6 +24,7 @@ const RECORD_EVERY: Duration = Duration::from_secs(2);
 const TRIES_MAX: u32 = 3;
 /// A later page of these capabilities needs nothing that the node remembers of an earlier one.
 const RESUMED: [&str; 3] = ["events", "tables", "shards"];
+pub(super) const PIPELINES: &str = "pipelines";
 
 pub(super) struct Upload<'a> {
     pub(super) node: &'a Client,
@@ -72,6 +73,25 @@ impl Upload<'_> {
                 sent => sent?,
             }
             on_bytes(batch.len() as u64);
+        }
+        Ok(())
+    }
+
+    /// Sends the first page of each scope before the ledgers of pipelines. The positions of a ledger would be wrong in a
+    /// scope that has other events.
+    pub(super) async fn check_scopes(
+        &mut self,
+        origins: Vec<BackupPage>,
+        output: &mut Output,
+    ) -> Result<(), Failure> {
+        if self.state.as_ref().is_some_and(|it| it.merged.iter().any(|kind| kind == "events")) {
+            for page in origins {
+                self.send_page(page, output).await?;
+            }
+        }
+        if !self.failed.is_empty() {
+            let why = format!("its positions may be those of {}", names(self.failed.keys()));
+            self.failed.insert(PIPELINES.to_owned(), why);
         }
         Ok(())
     }

@@ -481,3 +481,15 @@ fn events_and_jobs_in_postgres_are_backed_up_whole_and_restored_into_another_dat
     let appended = new.sandbox.json("eventstore append Noted 2");
     assert!(appended["last"].as_u64() > Some(1_000_000), "{appended}");
 }
+
+#[test]
+fn the_backup_of_another_cluster_keeps_the_file_that_it_replaces() {
+    let old = with_data();
+    wait_until("the cluster has founded its history", TIMEOUT, || {
+        old.sandbox.json("backup file")["summary"].get("history").map(drop)
+    });
+    assert!(old.sandbox.json("backup file").get("earlier").is_none());
+    let new = with_backup_of(&old, "");
+    let kept = new.sandbox.json("backup file")["earlier"].as_str().unwrap().to_owned();
+    assert!(new.sandbox.expect_exit(0, &format!("restore {kept}")).contains("4 events"));
+}

@@ -97,25 +97,72 @@ fn make_a_hole(user: &Sandbox) {
 
 #[test]
 fn a_source_that_has_read_beyond_a_backup_delivers_the_rows_of_its_restore() {
-    let sandbox = Sandbox::new();
-    let file = "[pipelines.p]\nsource = { table = \"t\" }\nsink = { file = \"out.jsonl\" }\n";
-    fs::write(sandbox.path("work.toml"), file).unwrap();
-    let cluster = Cluster::start_with(sandbox, 1, &["--work", "work.toml"]);
+    let cluster = with_pipeline_from("table = \"t\"");
     let user = &cluster.sandbox;
-    let wait_for = |value: &str| {
-        wait_until("the sink ends with the row", TIMEOUT, || {
-            let text = fs::read_to_string(user.path("out.jsonl")).ok()?;
-            text.lines().last()?.contains(value).then_some(())
-        });
-    };
     user.wait_for_output("table create t --key id", "");
     user.expect_exit(0, r#"table put t {"id":1,"v":"good"}"#);
     user.wait_for_output("pipeline audit p --since 1h", "1 read, 1 done");
     user.expect_exit(0, "backup file");
     user.expect_exit(0, r#"table put t {"id":1,"v":"bad"}"#);
     user.wait_for_output("pipeline audit p --since 1h", "2 read, 2 done");
-    wait_for("bad");
+    wait_for_last_message(user, "bad");
     user.expect_exit(0, "table drop t");
     user.expect_exit(0, "restore file --only tables/t");
-    wait_for("good");
+    wait_for_last_message(user, "good");
+}
+
+/// Starts a node whose pipeline `p` writes `source` to `out.jsonl`.
+fn with_pipeline_from(source: &str) -> Cluster {
+    let sandbox = Sandbox::new();
+    let file =
+        format!("[pipelines.p]\nsource = {{ {source} }}\nsink = {{ file = \"out.jsonl\" }}\n");
+    fs::write(sandbox.path("work.toml"), file).unwrap();
+    Cluster::start_with(sandbox, 1, &["--work", "work.toml"])
+}
+
+fn wait_for_last_message(user: &Sandbox, text: &str) {
+    wait_until("the sink ends with the message", TIMEOUT, || {
+        let messages = fs::read_to_string(user.path("out.jsonl")).ok()?;
+        messages.lines().last()?.contains(text).then_some(())
+    });
+}
+
+#[test]
+fn a_restored_source_delivers_the_changes_that_it_had_not_settled() {
+    let old = with_pipeline_from("table = \"t\"");
+    old.sandbox.wait_for_output("table create t --key id", "");
+    old.sandbox.expect_exit(0, r#"table put t {"id":1}"#);
+    old.sandbox.wait_for_output("pipeline audit p --since 1h", "1 read, 1 done");
+    old.sandbox.expect_exit(0, "pipeline pause p");
+    old.sandbox.wait_for_output("pipeline ls", "paused");
+    old.sandbox.expect_exit(0, "table delete t 1");
+    for files in [&["tables,pipelines"][..], &["pipelines", "tables"]] {
+        let new = with_pipeline_from("table = \"t\"");
+        new.sandbox.wait_for_output("pipeline pause p", "");
+        for parts in files {
+            let file = new.sandbox.path(parts);
+            old.sandbox.expect_exit(0, &format!("backup {} --only {parts}", file.display()));
+            new.sandbox.expect_exit(0, &format!("restore {parts} --overwrite"));
+        }
+        new.sandbox.wait_for_output("pipeline resume p", "");
+        wait_for_last_message(&new.sandbox, "deleted");
+    }
+}
+
+#[test]
+fn a_restore_that_refuses_a_scope_keeps_the_ledgers_of_the_cluster() {
+    let [old, new] = [3, 1].map(|events| {
+        let cluster = with_pipeline_from("events = \"shop\"");
+        for _ in 0..events {
+            cluster.sandbox.wait_for_output("eventstore append Seen 1 --scope shop", "");
+        }
+        let settled = format!("{events} read, {events} done");
+        cluster.sandbox.wait_for_output("pipeline audit p --since 1h", &settled);
+        cluster
+    });
+    old.sandbox.expect_exit(0, &format!("backup {}", new.sandbox.path("file").display()));
+    let refusal = new.sandbox.expect_exit(3, "restore file --overwrite");
+    assert!(refusal.contains("it lacks events/shop, pipelines"), "{refusal}");
+    new.sandbox.expect_exit(0, "restore --abandon");
+    new.sandbox.wait_for_output("pipeline audit p --since 1h", "1 read, 1 done");
 }

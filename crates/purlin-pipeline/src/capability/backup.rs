@@ -4,7 +4,7 @@
 //! is read before all others, and replaces those rows. A restored ledger is therefore never ahead of its sinks. The
 //! first page is read once more after the tables, so it also names the pipelines that have started meanwhile.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use purlin_host::{
@@ -13,12 +13,15 @@ use purlin_host::{
     cut::Source,
 };
 use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
 
 use super::PipelinesService;
 use crate::{Ledger, PipelineError, TableSource, error::Result, store::Storage};
 
 pub(crate) const PART: &str = "pipelines";
 const FORMAT: u32 = 1;
+/// How long a backup without this part waits for the ledgers.
+const LEDGERS_WITHIN: Duration = Duration::from_secs(2);
 
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
@@ -42,6 +45,11 @@ impl PipelinesService {
             Some(_) => Arc::new(node.storage.at(source)),
             None => Arc::clone(&node.storage),
         };
+        let has_tables = source.cut.is_some() && source.selection.may_have("tables/");
+        if !is_wanted && has_tables && node.data.is_some() {
+            // The ledgers may go to another file. This backup must not depend on their group.
+            timeout(LEDGERS_WITHIN, Box::pin(request_unread(&storage))).await.ok();
+        }
         let store = if is_wanted && node.data.is_some() { storage.find().await? } else { None };
         let Some(store) = store else { return Ok(Box::pin(stream::empty())) };
         let pipelines = store.names().await?;
@@ -70,6 +78,15 @@ impl PipelinesService {
         }
         Ok(())
     }
+}
+
+/// Makes the backup of each table include the changes that its sources have not settled.
+async fn request_unread(storage: &Arc<Storage>) -> Result<()> {
+    let Some(store) = storage.find().await? else { return Ok(()) };
+    for name in store.names().await? {
+        ledgers(Arc::clone(storage), name).await?;
+    }
+    Ok(())
 }
 
 async fn ledgers(storage: Arc<Storage>, pipeline: String) -> Result<Vec<Piece>> {
