@@ -203,15 +203,21 @@ impl Connection {
     /// Runs statements without parameters.
     #[purlin_macros::compiled_once]
     pub async fn run(&mut self, script: &'static str) -> sqlx::Result<()> {
-        in_time(self.0.fetch_all(script)).await.map(drop)
+        let script = if script == "COMMIT" { self.ending() } else { script };
+        self.script(script.to_owned()).await.map(drop)
+    }
+
+    async fn script(&mut self, script: String) -> sqlx::Result<Vec<PgRow>> {
+        let rows = in_time(self.0.fetch_all(AssertSqlSafe(script))).await;
+        rows.inspect_err(|error| self.1.iter().for_each(|it| it.record_failure(error)))
     }
 
     /// Runs `script` as a whole transaction in one round trip, so that a paused node cannot keep
     /// its locks. Only numbers and base64 may be formatted into it.
     #[purlin_macros::compiled_once]
     pub async fn transact(&mut self, script: &str) -> sqlx::Result<Vec<PgRow>> {
-        let script = format!("{}; {script}; COMMIT", self.beginning(READ_COMMITTED));
-        in_time(self.0.fetch_all(AssertSqlSafe(script))).await
+        self.script(format!("{}; {script}; {}", self.beginning(READ_COMMITTED), self.ending()))
+            .await
     }
 
     pub async fn transact_row(&mut self, script: &str) -> sqlx::Result<PgRow> {
@@ -224,8 +230,11 @@ impl Connection {
 
     #[purlin_macros::compiled_once]
     pub async fn begin(&mut self, isolation: &'static str) -> sqlx::Result<()> {
-        let script = self.beginning(isolation);
-        in_time(self.0.fetch_all(AssertSqlSafe(script))).await.map(drop)
+        self.script(self.beginning(isolation)).await.map(drop)
+    }
+
+    fn ending(&self) -> &'static str {
+        if self.1.is_some() { snapshot::CHECKED_COMMIT } else { "COMMIT" }
     }
 
     fn beginning(&self, isolation: &str) -> String {

@@ -54,6 +54,13 @@ pub(crate) fn assigned_id(nonce: u64, position: u64) -> String {
     format!("{first:08x}-{second:04x}-8{third:03x}-8000-{position:012x}")
 }
 
+/// Returns a nonce that gives `id`, if the store has assigned it.
+pub(crate) fn nonce_in(id: &str, position: u64) -> Option<u64> {
+    let part = |range| u64::from_str_radix(id.get(range)?, 16).ok();
+    let nonce = part(0..8)? << 32 | part(9..13)? << 16 | part(15..18)?;
+    (assigned_id(nonce, position) == id).then_some(nonce)
+}
+
 /// Returns the position in `id`, if it has the form of an assigned id.
 pub(crate) fn position_in(id: &str) -> Option<u64> {
     u64::from_str_radix(id.get(18..)?.strip_prefix("-8000-")?, 16).ok()

@@ -128,6 +128,8 @@ impl Scope {
     #[doc(hidden)]
     #[purlin_macros::compiled_once]
     pub async fn continues_above(&self, position: u64) -> Result<bool, EventError> {
+        // A scope in PostgreSQL records its skip here, unless a writer has already noticed the failover.
+        self.backend().await?.origin().await.ok();
         Ok(position < self.skips().await?.floor)
     }
 }

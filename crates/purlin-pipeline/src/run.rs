@@ -144,10 +144,16 @@ impl Run {
     }
 
     async fn keep_reloading(&self) {
-        let mut retry = RELOAD_RETRY;
+        let (mut retry, restoring) = (RELOAD_RETRY, self.store.storage.restoring());
+        let mut restored_at = restoring.restored_at(PART);
         loop {
-            let restoring = self.store.storage.restoring();
-            let is_held = restoring.holds(PART);
+            let (latest, is_held) = (restoring.restored_at(PART), restoring.holds(PART));
+            // The source must continue at the positions of the restored ledgers.
+            if !is_held && std::mem::replace(&mut restored_at, latest) != latest {
+                for partition in self.runner.status().await.unwrap_or_default().partitions {
+                    self.runner.restart(partition.name).await;
+                }
+            }
             let error = self.reload().await.err();
             let is_registered = *self.store.is_registered.borrow();
             self.store.seen.lock().error = error.filter(|_| !is_registered);

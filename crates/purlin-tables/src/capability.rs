@@ -1,6 +1,7 @@
 //! Tables as a capability of a node. They have no file until a group is used.
 
 mod backup;
+pub(crate) mod markers;
 mod monitor;
 pub(crate) mod parts;
 pub(crate) mod tail;

@@ -1,13 +1,20 @@
 //! The jobs in a backup. For Purlin's own crates.
 
+pub(crate) mod outbox;
+
+use futures_util::{StreamExt as _, stream};
 use purlin_host::{
-    Page,
+    BackupError, BackupPart, BoxFuture, Host, Page, Pages,
     contents::{Contents, Edit, Tally},
-    cut::Cut,
+    cut::{Cut, Source},
 };
 use purlin_work_engine::{JobState, Query, QueryResult, jobs_in_backup};
 
-use crate::{WorkError, history::backup as history, store::pinned};
+use crate::{
+    Work, WorkError,
+    history::backup::{self as history, HistoryPart},
+    store::pinned,
+};
 
 /// The name of the part that holds the job store.
 pub const PART: &str = "jobs";
@@ -36,11 +43,57 @@ pub fn list_jobs(page: &[u8], tally: &mut Tally) {
     }
 }
 
-/// Reads a page of the history in PostgreSQL. See [`ReadPage`](purlin_host::contents::ReadPage).
+/// Reads a page of the history or the outbox in PostgreSQL. See [`ReadPage`](purlin_host::contents::ReadPage).
 pub fn read_page(page: Page, edit: &Edit, contents: &mut Contents) -> Result<Option<Page>, Page> {
-    let Some(jobs) = history::decode(&page) else { return Err(page) };
-    Ok(edit.target(history::PART).map(|part| {
-        contents.of(&part).count("ended job", jobs.len() as u64);
+    let (part, noun, count) = match (history::decode(&page), outbox::decode(&page)) {
+        (Some(jobs), _) => (history::PART, "ended job", jobs.len()),
+        (_, Some((.., rows))) => (outbox::PART, "outbox row", rows.len()),
+        _ => return Err(page),
+    };
+    Ok(edit.target(part).map(|part| {
+        contents.of(&part).count(noun, count as u64);
         page
     }))
+}
+
+/// The jobs that are in tables of PostgreSQL. Those of the engine are records, which the server copies.
+pub(crate) struct JobPart {
+    pub(crate) work: Work,
+    /// Set if the history is in PostgreSQL.
+    pub(crate) history: Option<HistoryPart>,
+    #[cfg(feature = "postgres")]
+    pub(crate) outbox: Option<crate::outbox::Export>,
+}
+
+impl BackupPart for JobPart {
+    #[cfg(feature = "postgres")]
+    fn pin(&self) -> purlin_host::cut::Pinning<'_> {
+        Box::pin(async {
+            let Some(outbox) = &self.outbox else { return Ok(Vec::new()) };
+            Ok(Vec::from_iter(outbox.pin().await))
+        })
+    }
+
+    fn export<'a>(&'a self, _: &'a Host) -> Pages<'a> {
+        self.export_from(Source::live()).expect("this part reads any source")
+    }
+
+    fn export_from<'a>(&'a self, source: &'a Source) -> Option<Pages<'a>> {
+        let all = self.history.iter().map(|it| it.pages(source));
+        #[cfg(feature = "postgres")]
+        let all = self.outbox.iter().map(|it| it.pages(source)).chain(all);
+        Some(Box::pin(stream::iter(Vec::from_iter(all)).flatten()))
+    }
+
+    fn restore<'a>(&'a self, _: &'a Host, page: Page) -> BoxFuture<'a, Result<(), BackupError>> {
+        Box::pin(async move {
+            if let Some(rows) = outbox::decode(&page) {
+                return outbox::restore(&**self.work.store(), rows).await;
+            }
+            let jobs = history::decode(&page).ok_or_else(|| BackupError::unreadable(&page))?;
+            let why = "this history needs a job store in PostgreSQL with work.history: pass --skip jobs/history";
+            let history = self.history.as_ref().ok_or_else(|| BackupError::Refused(why.to_owned()));
+            history?.restore(jobs).await
+        })
+    }
 }

@@ -30,6 +30,7 @@ pub use self::section::WorkSection;
 use self::{section::WorkFiles, startup::Startup};
 use crate::{
     Archive, Work,
+    backup::JobPart,
     engine::{Command, Query, QueryResult, Reply},
     history::{History, backup::HistoryPart},
     store::{Store, StoreError, StoreFuture},
@@ -73,8 +74,7 @@ pub struct JobService {
     work: Work,
     store: Arc<DeferredStore>,
     tasks: Arc<FirstUse>,
-    /// Set if the history is not in tables.
-    backup: Option<HistoryPart>,
+    backup: JobPart,
     #[cfg(feature = "replicated")]
     group: Option<Arc<purlin_backend::GroupManager>>,
     #[cfg(feature = "postgres")]
@@ -131,9 +131,16 @@ impl Capability for WorkCapability {
         let work = Work::start(Arc::new(gate::Gate::new(Arc::clone(&store), host)), settings);
         let service = JobService {
             tasks: Arc::new(FirstUse::new(Handle::current())),
-            backup: (work.inner.history.clone())
-                .filter(|_| store.kind == WorkStore::Postgres)
-                .map(|history| HistoryPart { work: work.clone(), history }),
+            backup: JobPart {
+                work: work.clone(),
+                history: (work.inner.history.clone())
+                    .filter(|_| store.kind == WorkStore::Postgres)
+                    .map(|history| HistoryPart { work: work.clone(), history }),
+                #[cfg(feature = "postgres")]
+                outbox: files.outbox_url.clone().and_then(|url| {
+                    crate::outbox::Export::new(url, !host.settings().is_set(OUTBOX_URL))
+                }),
+            },
             #[cfg(feature = "replicated")]
             group: purlin_backend::GroupManager::new(host, STORE)
                 .filter(|_| store.kind == WorkStore::Replicated)
@@ -359,7 +366,7 @@ impl Service for JobService {
     }
 
     fn backup(&self) -> Backup<'_> {
-        self.backup.as_ref().map_or(Backup::Records, |part| Backup::Part(part))
+        Backup::Part(&self.backup)
     }
 
     async fn alarms(&self, _: &Host) -> Vec<Alarm> {

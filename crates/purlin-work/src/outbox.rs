@@ -34,6 +34,7 @@
 //! ```
 
 mod drain;
+mod export;
 mod link;
 mod monitor;
 
@@ -45,7 +46,7 @@ use sqlx::{Executor as _, PgConnection};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::drain::Drain;
-pub(crate) use self::link::Link;
+pub(crate) use self::{export::Export, link::Link};
 use crate::{
     Enqueue, WorkError,
     store::{

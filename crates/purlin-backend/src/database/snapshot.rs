@@ -1,6 +1,12 @@
 //! A PostgreSQL database at a cut: a transaction whose snapshot the connections of a backup import.
 
-use std::sync::Arc;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use purlin_host::{
@@ -8,18 +14,55 @@ use purlin_host::{
     cut::{Absent, Cut, Participant, Pinned, Round, Void},
 };
 use sqlx::Row as _;
+use tokio::{sync::oneshot, time::timeout};
 
-use super::{Connection, Database};
+use super::{Connection, Database, INSUFFICIENT_PRIVILEGE, Timeline, in_time};
 
-/// The transaction holds no lock, and ends with its backup.
+/// The transaction holds no lock, but it delays vacuum. So the server ends it when its node has frozen.
+///
+/// The last column says why the tables may lack data. A standby lags, and the server omits a schema from the search
+/// path without an error if the role cannot use it.
 const EXPORT: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY;
-    SET LOCAL idle_in_transaction_session_timeout = 0; SELECT pg_export_snapshot()";
+    SET LOCAL idle_in_transaction_session_timeout = '60s';
+    SELECT CASE WHEN current_setting('transaction_timeout', true) <> '' THEN set_config('transaction_timeout', '0', true) END;
+    SELECT pg_export_snapshot(), current_database() || ' ' || :started_at, CASE
+        WHEN pg_is_in_recovery() THEN 'it is a standby, which may lack data: use the primary'
+        WHEN current_schema() IS NULL THEN 'the role can use no schema of its search path' END";
+const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(5);
+
+/// Ends a transaction that has read a snapshot. A table appears empty in it after `TRUNCATE` and after an `ALTER TABLE` that
+/// rewrites it. A lock would prevent that, but all writers would then queue behind such a statement until the backup ends.
+pub(super) const CHECKED_COMMIT: &str = r"DO $$
+    DECLARE name text := (SELECT min(relname) FROM pg_class
+        WHERE relname LIKE 'purlin\_%' AND relkind = 'r' AND pg_table_is_visible(oid) IS NOT false
+            AND relfilenode IS DISTINCT FROM pg_relation_filenode(oid));
+    BEGIN
+        IF name IS NOT NULL THEN
+            RAISE 'the table % was rewritten or dropped during the backup', name;
+        END IF;
+    END $$; COMMIT";
 
 /// An open transaction, and the name of its snapshot.
 #[derive(Debug)]
 pub struct Snapshot {
     pub(super) id: String,
-    _holder: Mutex<Connection>,
+    /// Identifies the server and the database.
+    place: String,
+    is_lost: Arc<AtomicBool>,
+    /// Dropping it ends the transaction.
+    _holder: oneshot::Sender<()>,
+}
+
+impl Snapshot {
+    /// Records that a read has failed with `error`, if another snapshot may not.
+    pub(super) fn record_failure(&self, error: &sqlx::Error) {
+        if error
+            .as_database_error()
+            .is_some_and(|it| it.code().is_none_or(|it| it != INSUFFICIENT_PRIVILEGE))
+        {
+            self.is_lost.store(true, Ordering::Relaxed);
+        }
+    }
 }
 
 impl Pinned for Snapshot {
@@ -30,9 +73,10 @@ impl Pinned for Snapshot {
 
 struct Reader {
     name: &'static str,
-    database: Database,
+    database: String,
     connection: Connection,
-    id: Option<String>,
+    /// The id and the place of the snapshot, or why the database cannot be backed up.
+    exported: Option<Result<(String, String), String>>,
 }
 
 impl Database {
@@ -41,7 +85,7 @@ impl Database {
     pub async fn pin(&self, name: &'static str) -> Box<dyn Participant> {
         match self.connect().await {
             Ok(connection) => {
-                Box::new(Reader { name, database: self.at(None), connection, id: None })
+                Box::new(Reader { name, database: format!("{self:?}"), connection, exported: None })
             }
             Err(error) => Box::new(Absent(name.to_owned(), error.to_string())),
         }
@@ -60,44 +104,56 @@ impl Database {
     }
 }
 
+impl Reader {
+    async fn export(&mut self) -> sqlx::Result<Result<(String, String), String>> {
+        if self.exported.take().is_some() {
+            self.connection.run("ROLLBACK").await?;
+        }
+        let script = sqlx::AssertSqlSafe(EXPORT.replace(":started_at", Timeline::STARTED_AT));
+        let rows = match in_time(sqlx::Executor::fetch_all(&mut *self.connection.0, script)).await {
+            Err(sqlx::Error::Database(refusal)) => return Ok(Err(refusal.message().to_owned())),
+            rows => rows?,
+        };
+        let row = rows.last().ok_or(sqlx::Error::RowNotFound)?;
+        // The id is formatted into statements.
+        let id =
+            row.try_get::<&str, _>(0)?.replace(|it: char| !it.is_ascii_hexdigit() && it != '-', "");
+        Ok(row.try_get::<Option<String>, _>(2)?.map_or(Ok((id, row.try_get(1)?)), Err))
+    }
+}
+
 impl Participant for Reader {
     fn read(&mut self) -> Round<'_> {
         Box::pin(async {
-            let exported = async {
-                if self.id.take().is_some() {
-                    self.connection.run("ROLLBACK").await?;
-                }
-                let rows =
-                    super::in_time(sqlx::Executor::fetch_all(&mut *self.connection.0, EXPORT));
-                rows.await?.last().ok_or(sqlx::Error::RowNotFound)?.try_get::<String, _>(0)
-            };
-            let id = exported
-                .await
-                .map_err(|error| Void::Lost(format!("{:?}: {error}", self.database)))?;
-            // It is formatted into statements.
-            self.id = Some(id.replace(|it: char| !it.is_ascii_hexdigit() && it != '-', ""));
+            if !matches!(self.exported, Some(Err(_))) {
+                let exported = self.export().await;
+                let lost = |error| Void::Lost(format!("{}: {error}", self.database));
+                self.exported = Some(exported.map_err(lost)?);
+            }
             Ok(())
         })
     }
 
     fn finish(self: Box<Self>, cut: &mut Cut) -> Round<'_> {
-        Box::pin(async move {
-            let id = self.id.unwrap_or_default();
-            let mut snapshot = Arc::new(Snapshot { id, _holder: Mutex::new(self.connection) });
-            // Stores in one database share a snapshot. Another database refuses to import it.
-            for other in
-                Vec::from_iter(cut.names("").filter_map(|it| cut.store_as::<Snapshot>(it).ok()))
-            {
-                if let Ok(mut connection) =
-                    self.database.at(Some(Arc::clone(&other))).connect().await
-                    && connection.transact("SELECT 1").await.is_ok()
-                {
-                    snapshot = other;
-                    break;
-                }
-            }
-            cut.stores.insert(self.name.to_owned(), Ok(snapshot));
-            Ok(())
-        })
+        let Self { name, database, connection, exported } = *self;
+        let exported = exported.expect("a cut reads each participant before it finishes");
+        let snapshot = exported.map(|(id, place)| -> Arc<dyn Pinned> {
+            // Stores in one database share a snapshot, and so need only one session of a pooler for it.
+            let mut others = cut.names("").filter_map(|it| cut.store_as::<Snapshot>(it).ok());
+            others.find(|it| it.place == place).unwrap_or_else(|| {
+                let (_holder, ended) = oneshot::channel();
+                tokio::spawn(keep_open(connection, ended));
+                Arc::new(Snapshot { id, place, is_lost: Arc::clone(&cut.has_lost_pin), _holder })
+            })
+        });
+        cut.stores.insert(name.to_owned(), snapshot.map_err(|why| format!("{database}: {why}")));
+        Box::pin(async { Ok(()) })
+    }
+}
+
+async fn keep_open(mut connection: Connection, mut ended: oneshot::Receiver<()>) {
+    while timeout(KEEP_ALIVE_EVERY, &mut ended).await.is_err() {
+        // The next import of the snapshot reports a failure.
+        connection.run("SELECT").await.ok();
     }
 }

@@ -5,14 +5,15 @@ use sqlx::Row as _;
 use super::Connection;
 
 /// Records the time at which the present timeline was first seen, in the row `purlin_timeline`. Format 1 of its
-/// id is `SYSTEM.NUMBER TIME`. Two standbys can get the same number, but not the same time.
+/// id is `SYSTEM.NUMBER.DATABASE.TABLE TIME`. Two standbys can get the same number, but not the same time. The oids of the
+/// database and of this table change when a dump is restored.
 const RECORD: &str = "
     INSERT INTO purlin_formats AS known
     VALUES ('purlin_timeline', 1, ':name ' || CASE WHEN :number > 1 THEN :now ELSE 0 END)
     ON CONFLICT (name) DO UPDATE SET id = ':name ' || :now WHERE split_part(known.id, ' ', 1) <> ':name'";
 const NOW: &str = "(extract(epoch FROM clock_timestamp()) * 1000000)::bigint";
 
-/// One history of a database. A failover, a recovery to a point in time and a move to another server begin a new one.
+/// One history of a database. A failover, a recovery to a point in time and the restore of a dump begin a new one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Timeline {
     /// The random number of the server, which its standbys share. 0 if the server does not tell.
@@ -20,7 +21,7 @@ pub struct Timeline {
     /// 0 in the first history, and greater in each later one. It is a Unix time in microseconds if the role may
     /// write to `purlin_formats`.
     pub began_at: u64,
-    /// When the server started, in Unix microseconds. The timeline cannot change without it.
+    /// When the server started, in Unix microseconds. Without it, only the restore of a dump changes the timeline.
     pub started_at: u64,
 }
 
@@ -43,12 +44,14 @@ impl Connection {
             number(&self.transact_row(&format!("SELECT {}", Timeline::STARTED_AT)).await?, 0)?;
         // The control file has a new timeline only after a checkpoint.
         let read = "SELECT system_identifier,
-            ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint FROM pg_control_system()";
+            ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint,
+            (SELECT oid FROM pg_database WHERE datname = current_database())::bigint,
+            coalesce(to_regclass('purlin_formats')::oid, 0)::bigint FROM pg_control_system()";
         let Some(row) = self.unless_refused(read).await? else {
             return Ok(Timeline { started_at, ..Timeline::default() });
         };
         let (system, timeline) = (number(&row, 0)?, number(&row, 1)?);
-        let name = format!("{system}.{timeline}");
+        let name = format!("{system}.{timeline}.{}.{}", number(&row, 2)?, number(&row, 3)?);
         let find = format!(
             "SELECT split_part(id, ' ', 2)::bigint FROM purlin_formats WHERE name = 'purlin_timeline' AND id LIKE '{name} %'"
         );

@@ -50,7 +50,7 @@ pub(super) async fn compare(
         selection.only = parts.iter().map(|it| kind_of(it).to_owned()).collect();
         selection.only.dedup();
     }
-    selection.skip.push("jobs/history".to_owned());
+    selection.skip.extend(["jobs/history", "jobs/outbox"].map(str::to_owned));
     let progress = progress_bar("{spinner} comparing  {bytes}  {elapsed}", output);
     let mut body = download(node, Some((&selection, Some(&state.id)))).await?;
     let mut reader = BackupReader::without_records().with_edit(Edit::default());

@@ -4,7 +4,7 @@ use std::{
     fmt::Display,
     fs::{self, File, OpenOptions},
     io::{self, Read, Seek},
-    os::unix::fs::OpenOptionsExt as _,
+    os::{fd::AsFd as _, unix::fs::OpenOptionsExt as _},
     path::Path,
     sync::mpsc,
 };
@@ -36,9 +36,13 @@ impl Input {
         passphrase: Option<&Secret>,
         on_bytes: impl Fn(u64),
     ) -> Result<Self, String> {
-        let path = if path == Path::new("-") { Path::new("/dev/stdin") } else { path };
-        let mut source = File::open(path).map_err(text)?;
-        if !source.metadata().map_err(text)?.is_file() && source.rewind().is_err() {
+        // Opening `/dev/stdin` fails for a socket, and for the pipe of another user.
+        let source = match path == Path::new("-") || path == Path::new("/dev/stdin") {
+            true => io::stdin().as_fd().try_clone_to_owned().map(File::from),
+            false => File::open(path),
+        };
+        let mut source = source.map_err(text)?;
+        if source.rewind().is_err() {
             source = spool(source, on_bytes).map_err(|error| {
                 let dir = std::env::temp_dir();
                 format!(

@@ -123,7 +123,13 @@ async fn take(
         Target::File(file) => {
             commit(file, &args.file, &backup.summary, passphrase.as_ref()).map_err(failed)?
         }
-        Target::Pipe(_) => (args.file.clone(), None),
+        Target::Pipe(pipe) => {
+            // The standard output may be a file.
+            if pipe.metadata().is_ok_and(|it| it.is_file()) {
+                pipe.sync_all().map_err(failed)?;
+            }
+            (args.file.clone(), None)
+        }
     };
     if selection.only.is_empty() {
         report::record_or_warn(&node, DrillKind::Backup, !is_partial, &backup, output).await;

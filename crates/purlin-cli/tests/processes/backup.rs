@@ -3,7 +3,6 @@
 use std::{fs, process::Stdio};
 
 use nix::sys::signal::Signal;
-use purlin_testkit::TestPostgres;
 
 use crate::{
     monitoring::request,
@@ -449,37 +448,6 @@ fn a_part_that_is_not_loaded_yet_is_refused_and_not_absent() {
     for line in ["eventstore read --scope shop", "eventstore append Seen {} --scope shop"] {
         assert!(cluster.sandbox.expect_exit(1, line).contains("has not ended"), "{line}");
     }
-}
-
-#[test]
-fn events_and_jobs_in_postgres_are_backed_up_whole_and_restored_into_another_database() {
-    if !TestPostgres::is_available() {
-        return;
-    }
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let server = runtime.block_on(TestPostgres::start());
-    let start = |database| {
-        let mut sandbox = Sandbox::new();
-        let file = sandbox.path("url").display().to_string();
-        fs::write(&file, runtime.block_on(server.create_database(database))).unwrap();
-        let names = ["PURLIN_EVENTS__POSTGRES_URL_FILE", "PURLIN_WORK__POSTGRES_URL_FILE"];
-        sandbox.env.extend(names.map(|name| (name, file.clone())));
-        Cluster::start_with(sandbox, 1, &[])
-    };
-    let (old, new) = (start("first"), start("second"));
-    for line in ["eventstore append Noted 1", "jobs enqueue mail"] {
-        old.sandbox.wait_for_output(line, "");
-    }
-    let file = new.sandbox.path("file");
-    assert!(
-        old.sandbox
-            .expect_exit(0, &format!("backup {}", file.display()))
-            .contains("1 job, 1 event")
-    );
-    new.sandbox.wait_for_output("jobs ls", "");
-    new.sandbox.expect_exit(0, "restore file");
-    let appended = new.sandbox.json("eventstore append Noted 2");
-    assert!(appended["last"].as_u64() > Some(1_000_000), "{appended}");
 }
 
 #[test]

@@ -10,6 +10,7 @@ mod access;
 mod advise;
 mod agreement;
 mod backup;
+mod backup_postgres;
 mod beam;
 mod catalogue;
 mod cells;

@@ -113,9 +113,12 @@ fn a_source_that_has_read_beyond_a_backup_delivers_the_rows_of_its_restore() {
 
 /// Starts a node whose pipeline `p` writes `source` to `out.jsonl`.
 fn with_pipeline_from(source: &str) -> Cluster {
+    with_pipeline(source, "file = \"out.jsonl\"")
+}
+
+fn with_pipeline(source: &str, sink: &str) -> Cluster {
     let sandbox = Sandbox::new();
-    let file =
-        format!("[pipelines.p]\nsource = {{ {source} }}\nsink = {{ file = \"out.jsonl\" }}\n");
+    let file = format!("[pipelines.p]\nsource = {{ {source} }}\nsink = {{ {sink} }}\n");
     fs::write(sandbox.path("work.toml"), file).unwrap();
     Cluster::start_with(sandbox, 1, &["--work", "work.toml"])
 }
@@ -165,4 +168,47 @@ fn a_restore_that_refuses_a_scope_keeps_the_ledgers_of_the_cluster() {
     assert!(refusal.contains("it lacks events/shop, pipelines"), "{refusal}");
     new.sandbox.expect_exit(0, "restore --abandon");
     new.sandbox.wait_for_output("pipeline audit p --since 1h", "1 read, 1 done");
+}
+
+#[test]
+fn a_sink_writes_the_later_messages_again_after_the_restore_of_its_table_and_ledger() {
+    let cluster = with_pipeline("events = \"shop\"", "table = \"t\", key = [\"id\"]");
+    let user = &cluster.sandbox;
+    // The marker of a key with a space has a hash as its id.
+    let set = |value: &str, settled: &str| {
+        for id in ["a", "b\\u0020c"] {
+            let line =
+                format!(r#"eventstore append s Set {{"id":"{id}","v":"{value}"}} --scope shop"#);
+            user.wait_for_output(&line, "");
+        }
+        user.wait_for_output("pipeline audit p --since 1h", settled);
+    };
+    set("old", "2 read, 2 done");
+    user.expect_exit(0, "backup file");
+    set("new", "4 read, 4 done");
+    user.expect_exit(0, "restore file --only tables/t,pipelines --overwrite");
+    wait_until("both rows are new again", TIMEOUT, || {
+        (user.expect_exit(0, "table query t").matches("new").count() == 2).then_some(())
+    });
+    user.expect_exit(0, "pipeline audit p");
+}
+
+#[test]
+fn events_that_are_restored_after_their_ledger_are_not_delivered_again() {
+    let [old, new] = [(); 2].map(|()| with_pipeline_from("events = \"shop\""));
+    let append = |user: &Sandbox, text: &str| {
+        user.wait_for_output(&format!(r#"eventstore append s Seen "{text}" --scope shop"#), "");
+    };
+    (0..3).for_each(|_| append(&old.sandbox, "old"));
+    old.sandbox.wait_for_output("pipeline audit p --since 1h", "3 read, 3 done");
+    let user = &new.sandbox;
+    old.sandbox.expect_exit(0, &format!("backup {}", user.path("file").display()));
+    user.expect_exit(0, "restore file --skip events --overwrite");
+    wait_until("the pipeline has found the scope empty", TIMEOUT, || {
+        code_and_output(&user.run(&["pipeline", "audit", "p"])).1.contains("shop#2").then_some(())
+    });
+    user.expect_exit(0, "restore file --only events");
+    append(user, "new");
+    wait_for_last_message(user, "new");
+    assert!(!fs::read_to_string(user.path("out.jsonl")).unwrap().contains("old"));
 }

@@ -3,7 +3,10 @@
 //! The order of the pieces serves a backup without a cut: checkpoints and snapshots are not ahead of the
 //! events, and each event has its key. Projections are omitted, because their code builds them again.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet, VecDeque},
+};
 
 use bytes::Bytes;
 use futures_util::stream;
@@ -20,7 +23,10 @@ use crate::{
     aggregate::snapshot_key,
     append::{AppendCommand, Draft},
     backend::{CUT_EVENTS_MAX, Commit, Cut, Freshness, ReadRequest},
-    event::body::Field,
+    event::{
+        body::{Body, Field},
+        nonce_in,
+    },
     limits::EVENTS_MAX,
     machine::encode,
     scope::RECORDS_PER_PAGE,
@@ -62,7 +68,7 @@ pub fn read_page(page: Page, edit: &Edit, contents: &mut Contents) -> Result<Opt
         Piece::Subscription(..) => tally.count("subscription", 1),
         Piece::Events(events) => {
             tally.count("event", events.len() as u64);
-            events.iter().for_each(|it| tally.digest((it.position, it.version, &it.body)));
+            events.iter().for_each(|it| tally.digest((it.position, it.version, comparable(it))));
         }
         Piece::Records(records) => {
             records
@@ -76,6 +82,17 @@ pub fn read_page(page: Page, edit: &Edit, contents: &mut Contents) -> Result<Opt
         Some(name) => Page::new(FORMAT, encode(&(name, piece))),
         None => page,
     }))
+}
+
+/// Returns the body without an id of the assigned form. An import stores that, but PostgreSQL does not return it.
+fn comparable(event: &Draft) -> Cow<'_, [u8]> {
+    let is_assigned = |id: &str| nonce_in(id, event.position.unwrap_or(0)).is_some();
+    match Body::parse(&event.body[..]) {
+        Some(body) if body.text(Field::Id).is_some_and(is_assigned) => {
+            body.with(Field::Id, b"").into()
+        }
+        _ => event.body[..].into(),
+    }
 }
 
 /// Checks that a restore can give a scope this name.

@@ -13,8 +13,9 @@ use crate::{
     Event, Query, StoreError,
     backend::{Freshness, RawPage, ReadRequest},
     event::{
-        Stamp, assigned_id,
+        Stamp,
         body::{self, Body, FIELDS, Field},
+        nonce_in,
     },
     limits::PAGE_BYTES,
 };
@@ -163,11 +164,4 @@ fn event(row: &PgRow) -> sqlx::Result<Event> {
         body.ok_or_else(|| sqlx::Error::Decode(format!("event {position} is damaged").into()))?;
     let stamp = Stamp { version, at_ms, nonce: nonce.unwrap_or(0) };
     Ok(Event { position, stamp, body, is_forgotten: false })
-}
-
-/// Returns a nonce that gives `id`, if the store has assigned it.
-fn nonce_in(id: &str, position: u64) -> Option<u64> {
-    let part = |range| u64::from_str_radix(id.get(range)?, 16).ok();
-    let nonce = part(0..8)? << 32 | part(9..13)? << 16 | part(15..18)?;
-    (assigned_id(nonce, position) == id).then_some(nonce)
 }

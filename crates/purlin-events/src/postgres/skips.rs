@@ -9,7 +9,7 @@ use purlin_backend::database::Timeline;
 use serde::de::DeserializeOwned;
 use sqlx::Row as _;
 
-use super::{Postgres, bigint, locks::Locks, pool::Session};
+use super::{Postgres, bigint, locks::Locks, number, pool::Session};
 use crate::{
     StoreError,
     skips::{self, Ranges, Skips},
@@ -34,16 +34,18 @@ impl Postgres {
                 if self.stored_json(&mut session, TIMELINE).await? == stored {
                     tracing::info!(
                         scope = self.scope,
-                        "skipping positions, because PostgreSQL has failed over"
+                        "skipping positions, because PostgreSQL has failed over or was restored"
                     );
                     self.skip_locked(&mut session, now_ms * 1_000, Ranges::new()).await?;
                 }
             }
             self.store_json(&mut session, TIMELINE, &current).await?;
         }
+        // The restore of a dump needs no start of the server, but it creates the sequence again.
+        let find = sqlx::query("SELECT $1::regclass::oid::bigint").bind(&self.sequence);
+        let started_at = timeline.started_at + number(&session.row(find).await?, 0)?;
         tx.end("COMMIT").await?;
-        let before = self.started_at.swap(timeline.started_at, Ordering::Relaxed);
-        Ok((timeline, before != timeline.started_at))
+        Ok((timeline, self.started_at.swap(started_at, Ordering::Relaxed) != started_at))
     }
 
     pub(super) async fn skip_positions(

@@ -68,7 +68,7 @@ impl Postgres {
         let draw = self.statement(&format!(
             "WITH advertised AS MATERIALIZED (SELECT pg_advisory_xact_lock_shared(
                 ({TAG} << 48) | coalesce(pg_sequence_last_value($2::regclass), 0)))
-            SELECT nextval($2::regclass), {VISIBLE}, (SELECT {current})
+            SELECT nextval($2::regclass), {VISIBLE}, (SELECT {current} + $2::regclass::oid::bigint)
             FROM advertised, generate_series(1, $3) ORDER BY 1"
         ));
         let rows = session.rows(draw.bind(&self.sequence).bind(bigint(count))).await?;

@@ -7,6 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use purlin_core::WallTime;
 use purlin_host::{
     BackupError, BackupPart, BoxFuture, BoxStream, Host, Page, Pages,
     contents::{Contents, Edit},
@@ -16,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::PipelinesService;
-use crate::{Ledger, PipelineError, TableSource, error::Result, store::Storage};
+use crate::{Ledger, Numbering, PipelineError, TableSource, error::Result, store::Storage};
 
 pub(crate) const PART: &str = "pipelines";
 const FORMAT: u32 = 1;
@@ -67,7 +68,13 @@ impl PipelinesService {
             Piece::Ledger { pipeline, ledger: None } => vec![pipeline],
             Piece::Ledger { pipeline, ledger: Some(saved) } => {
                 let store = store.ok_or_else(|| PipelineError::no_pipeline(&pipeline))?;
-                let replace = |_, ledger: &mut Ledger, _| ledger.clone_from(&saved.1);
+                let replace = |_, ledger: &mut Ledger, now: WallTime| {
+                    ledger.clone_from(&saved.1);
+                    // This fences a reader that has run since the backup.
+                    if ledger.numbering == Numbering::Log {
+                        ledger.generation = (ledger.generation + 1).max(now.as_millis() * 1_000);
+                    }
+                };
                 let partition = saved.0.as_str().into();
                 return store.update(&pipeline, &[partition], &replace).await.map(drop);
             }

@@ -14,8 +14,8 @@ use super::{
     log::Log,
 };
 use crate::{
-    Acks, BoxFuture, Description, Failure, Feed, Message, Numbering, PROGRESS_EVERY, Placement,
-    Progress, Source,
+    Acks, BoxFuture, Description, Failure, Feed, Ledger, Message, Numbering, PROGRESS_EVERY,
+    Placement, Progress, Source,
 };
 
 /// Reads the events of a scope in order, on one node, from the first event.
@@ -87,10 +87,11 @@ impl EventSource {
                 }
                 resume => resume.unwrap_or(1),
             };
-            let log = Log::new(partition, start);
+            let (log, ledgers) = (Log::new(partition, start), feed.ledgers().await?);
+            let earlier = Vec::from_iter(ledgers.into_iter().filter(|it| it.0 != history.name));
             let Err(error) = tokio::select! {
                 biased;
-                ended = self.read(&log) => ended,
+                ended = self.read(&log, History::newest(&earlier, self.scope.name()).1) => ended,
                 ended = self.report(&log) => ended,
             };
             if !matches!(error, EventError::HistoryChanged { .. }) {
@@ -108,7 +109,25 @@ impl EventSource {
         }
     }
 
-    async fn read(&self, log: &Log) -> Result<Infallible, EventError> {
+    /// Passes over the first `events` if a restore has brought them back from the history of the ledger `earlier`.
+    async fn pass_restored(
+        &self,
+        log: &Log,
+        events: &[Event],
+        earlier: &Ledger,
+    ) -> Result<(), EventError> {
+        // The last position below the floor is the hole that has ended that history.
+        let is_settled =
+            |it: &&Event| it.position() + 1 < earlier.floor && it.at() < earlier.updated_at;
+        if let Some(last) = events.iter().take_while(is_settled).last()
+            && self.scope.continues_above(earlier.floor).await?
+        {
+            log.pass_until(last.position() + 1);
+        }
+        Ok(())
+    }
+
+    async fn read(&self, log: &Log, earlier: Option<&Ledger>) -> Result<Infallible, EventError> {
         let mut follow = self.scope.follow(self.query.clone(), log.next().saturating_sub(1));
         let mut page = follow.check().await.map(|()| Vec::<Event>::new());
         loop {
@@ -121,6 +140,9 @@ impl EventSource {
                 }
                 page => page?,
             };
+            if let Some(earlier) = earlier {
+                self.pass_restored(log, &events, earlier).await?;
+            }
             // A restore or a copy may store the lost events again.
             let unread = events.iter().filter(|it| it.position() >= log.next());
             let messages = Vec::from_iter(unread.map(|it| (it.position(), message(it))));

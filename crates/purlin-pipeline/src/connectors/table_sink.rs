@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use purlin_host::Host;
-use purlin_tables::{Definition, Json, Table, TableError, Tables, TablesCapability, Transaction};
+use purlin_tables::{
+    Definition, Json, MARKERS, Table, TableError, Tables, TablesCapability, Transaction,
+};
 use serde::{Deserialize, Serialize};
 
 use super::keys::{self, Remember};
 use crate::{Batch, BoxFuture, Description, Failure, Message, Sink};
-
-/// The table of markers in each group that has a sink.
-const MARKERS: &str = "_pipeline_writes";
 
 /// Puts each payload, which must be a JSON object, into a table. It replaces the row with the same key.
 ///
@@ -40,8 +39,12 @@ pub struct TableSinkOptions {
 /// has a marker of its own, with position 0.
 #[derive(Serialize, Deserialize)]
 struct Marker {
+    /// It begins with the table's name and a slash, unless it is a hash.
     id: String,
     position: u64,
+    /// Set if the id is a hash, so that a restore of the table finds the marker.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    table: Option<String>,
 }
 
 impl TableSinkOptions {
@@ -176,7 +179,8 @@ fn marker(batch: &Batch, message: &Message, table: &str, key: &Json) -> Option<M
         }
         None => (batch.idempotency_key(message)?, 0),
     };
-    Some(Marker { id: keys::stored(format!("{table}/{id}")), position })
+    let id = keys::stored(format!("{table}/{id}"));
+    Some(Marker { table: (!id.contains('/')).then(|| table.to_owned()), id, position })
 }
 
 fn classify(error: TableError) -> Failure {

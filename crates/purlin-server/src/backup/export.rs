@@ -73,9 +73,11 @@ impl Snapshot {
     /// Finds out which of the selected parts have data. Only a cut can read the application's Raft groups.
     pub(super) async fn survey(
         node: &Node,
-        selection: Selection,
+        mut selection: Selection,
         with_groups: bool,
     ) -> Result<BackupSummary, Problem> {
+        // A restore does not write to the outbox.
+        selection.skip.push("jobs/outbox".to_owned());
         let groups = check_node(node, &selection).await?;
         let cut = if with_groups { super::cut::take(node).await? } else { None };
         let source = Source::new(cut, selection, false);
@@ -189,7 +191,7 @@ async fn check_node(node: &Node, selection: &Selection) -> Result<BTreeSet<Strin
         }
         wait_for_replicas(node).await?;
     }
-    super::parts::check_capabilities(node).await.map(|()| groups)
+    super::parts::check_capabilities(node, selection).await.map(|()| groups)
 }
 
 /// Whether a capability reserves the Raft group `name` and copies its data with a part.

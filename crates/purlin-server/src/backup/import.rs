@@ -41,6 +41,7 @@ pub(crate) async fn begin(
             // Positions and job ids continue without a jump after a backup of release 0.1.2, as they did there.
             let kinds = [
                 ("tables", true),
+                ("pipelines", true),
                 (contents::JOBS, true),
                 ("events", summary.is_cut),
                 ("jobs/ids", summary.is_cut),

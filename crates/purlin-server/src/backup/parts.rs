@@ -6,7 +6,10 @@ use axum::http::StatusCode;
 use futures_util::{Stream, StreamExt as _, stream};
 use purlin::{
     Node,
-    host::{BackupError, BackupPart, BoxStream, Page, Pages, cut::Source, restoring::exempt},
+    host::{
+        BackupError, BackupPart, BoxStream, Page, Pages, cut::Source, restoring::exempt,
+        selection::Selection,
+    },
 };
 use purlin_cluster::view::Selector;
 use purlin_core::{Advice, Outcome};
@@ -23,6 +26,9 @@ use crate::host::has_capability;
 
 /// Returns the names of the member's capabilities that a backup holds. Older releases reject it.
 const PARTS: Method<(), Vec<String>> = Method::new("purlin.backup.parts");
+
+/// Counts as a capability, because only a node with this setting can read the part `jobs/outbox`.
+const OUTBOX_URL: &str = "work.outbox_url_file";
 
 /// The timeout for replies from other nodes.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -48,7 +54,8 @@ fn names(node: &Node) -> Vec<String> {
     let kinds = super::kinds(&BackupCounts::default()).map(|(name, ..)| name);
     let kinds = kinds.into_iter().filter(|name| has_capability(node, name));
     let parts = node.host().backup_parts().into_iter().map(|(name, _)| name);
-    kinds.chain(parts).map(str::to_owned).collect()
+    let outbox = node.host().settings().is_set(OUTBOX_URL).then_some(OUTBOX_URL);
+    kinds.chain(parts).chain(outbox).map(str::to_owned).collect()
 }
 
 /// The pages of the parts that are read before all other data, by the name of their capability. `None` if
@@ -93,8 +100,9 @@ pub(super) async fn read_early(
 }
 
 /// Refuses if another member has a part that this node would leave out.
-pub(super) async fn check_capabilities(node: &Node) -> Result<(), Problem> {
-    let own = names(node);
+pub(super) async fn check_capabilities(node: &Node, selection: &Selection) -> Result<(), Problem> {
+    let mut own = names(node);
+    own.extend((!selection.has("jobs/outbox")).then(|| OUTBOX_URL.to_owned()));
     for (member, reply) in node.rpc().multi_call(&Selector::all(), PARTS, &(), REPLY_TIMEOUT).await
     {
         let names = reply.unwrap_or_default();

@@ -297,9 +297,11 @@ async fn restore(tables: &Tables, group: &str, piece: Piece) -> Result<(), Table
                 let floor = tables.inner.clock.wall().counter_after_gap(revision, REVISION_GAP);
                 group.execute(&Command::Raise(floor)).await?;
             }
+            let mut defined = Vec::new();
             for definition in definitions {
-                Table::define(Arc::clone(&group), definition).await?;
+                defined.push(Table::define(Arc::clone(&group), definition).await?);
             }
+            Box::pin(super::markers::delete(tables, &defined)).await?;
         }
         Piece::Rows(rows) => {
             let mut opened = BTreeMap::new();

@@ -5,9 +5,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::{TryStreamExt as _, future::BoxFuture, stream};
+use futures_util::{TryStreamExt as _, stream};
 use minicbor::bytes::ByteVec;
-use purlin_host::{BackupError, BackupPart, Host, Page, Pages, cut::Source};
+use purlin_host::{BackupError, Page, Pages, cut::Source};
 use purlin_work_engine::{Command, JobId, Query, QueryResult, Reply, Retention};
 
 use super::{History, Moved, Rows};
@@ -80,32 +80,20 @@ impl HistoryPart {
         let loads = Vec::from_iter(pages.into_iter().map(|page| Command::LoadBackup { page }));
         self.work.store().execute(&loads).await
     }
-}
 
-impl BackupPart for HistoryPart {
-    fn export<'a>(&'a self, _: &'a Host) -> Pages<'a> {
-        self.export_from(Source::live()).expect("this part reads any source")
-    }
-
-    fn export_from<'a>(&'a self, source: &'a Source) -> Option<Pages<'a>> {
+    pub(crate) fn pages<'a>(&'a self, source: &'a Source) -> Pages<'a> {
         let reads = stream::try_unfold(Some(JobId::MAX), move |cursor| async move {
             let Some(below) = cursor else { return Ok::<_, BackupError>(None) };
             let (pages, next) = self.read(source, below).await.map_err(|it| unavailable(&it))?;
             Ok(Some((stream::iter(pages.into_iter().map(Ok)), next)))
         });
-        Some(Box::pin(reads.try_flatten()))
+        Box::pin(reads.try_flatten())
     }
 
-    fn restore<'a>(&'a self, _: &'a Host, page: Page) -> BoxFuture<'a, Result<(), BackupError>> {
-        Box::pin(async move {
-            let Some(pages) = decode(&page) else {
-                let text = "a page of ended jobs is damaged or from a newer release";
-                return Err(BackupError::Refused(text.to_owned()));
-            };
-            let replies = self.load(pages).await.map_err(|it| unavailable(&it))?;
-            let refusal = replies.into_iter().find_map(|reply| reply.into_result().err());
-            refusal.map_or(Ok(()), |it| Err(BackupError::Refused(it.message)))
-        })
+    pub(crate) async fn restore(&self, pages: Vec<ByteVec>) -> Result<(), BackupError> {
+        let replies = self.load(pages).await.map_err(|it| unavailable(&it))?;
+        let refusal = replies.into_iter().find_map(|reply| reply.into_result().err());
+        refusal.map_or(Ok(()), |it| Err(BackupError::Refused(it.message)))
     }
 }
 

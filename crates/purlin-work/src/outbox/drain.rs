@@ -12,7 +12,7 @@ use std::{convert::Infallible, sync::Arc};
 use parking_lot::Mutex;
 use purlin_work_engine::{Command, NewJob, RefusalKind, Reply};
 use serde_json::Value;
-use sqlx::{Row as _, postgres::PgRow, query};
+use sqlx::{AssertSqlSafe, Row as _, postgres::PgRow, query};
 use tokio::time::{Instant, sleep};
 
 use super::{OutboxStatus, TABLE};
@@ -22,7 +22,7 @@ use crate::store::{
 };
 
 /// The limit on a row, and the size at which a set takes no further row.
-const ROW_BYTES_MAX: i64 = 512 << 10;
+pub(super) const ROW_BYTES_MAX: i64 = 512 << 10;
 
 /// How far below the highest known id a poll begins. Transactions commit out of order, but reading
 /// from the start would pass all deleted rows that an old open transaction keeps in the table.
@@ -44,10 +44,9 @@ const MARK: &str = "
     )
     SELECT max(id) + 1 FROM marked";
 
-const READ_MARKED: &str = "
-    SELECT import, id, CASE WHEN octet_length(job) <= $2 THEN job END,
-        CASE WHEN isfinite(created_at) THEN extract(epoch FROM created_at) * 1e6 ELSE 0 END::bigint
-    FROM purlin_outbox WHERE import > $1 ORDER BY import, id";
+/// A row's time of creation in microseconds. It is part of the row's request key.
+pub(super) const CREATED_AT: &str =
+    "CASE WHEN isfinite(created_at) THEN extract(epoch FROM created_at) * 1e6 ELSE 0 END::bigint";
 
 /// Takes rows out of their set. A row without an error is marked again later.
 const KEEP: &str = "
@@ -181,7 +180,11 @@ impl Drain {
             return Ok(None);
         }
         let (mut kept, mut next) = (KeptRows::default(), None);
-        let read = query(READ_MARKED).bind(*last_import).bind(ROW_BYTES_MAX);
+        let read = format!(
+            "SELECT import, id, CASE WHEN octet_length(job) <= $2 THEN job END, {CREATED_AT}
+            FROM purlin_outbox WHERE import > $1 ORDER BY import, id"
+        );
+        let read = query(AssertSqlSafe(read)).bind(*last_import).bind(ROW_BYTES_MAX);
         let rows = connection.rows(read).await?;
         if let Some(first) = rows.first() {
             *last_import = first.try_get(0)?;
@@ -292,7 +295,7 @@ impl Drain {
 }
 
 /// Parses a row, which is `None` if it is too large. `fields` is an object with the valid keys.
-fn parse(json: Option<&str>, fields: &Value) -> Result<NewJob, String> {
+pub(super) fn parse(json: Option<&str>, fields: &Value) -> Result<NewJob, String> {
     let json = json.ok_or_else(|| format!("the row exceeds limit {ROW_BYTES_MAX} bytes"))?;
     let invalid = |error| format!("invalid job: {error}");
     let object: serde_json::Map<_, _> = serde_json::from_str(json).map_err(invalid)?;

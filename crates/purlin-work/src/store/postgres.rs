@@ -417,6 +417,7 @@ impl Session {
                 if first.is_none_or(|first| first.number == applied.number) {
                     let batch = applied.number;
                     tracing::error!(batch, "the database lost committed jobs: reloading its state");
+                    inner.read_timeline(connection).await?;
                 }
                 // A pooler may have kept the connection through a failover.
                 inner.read_timeline(connection).await?;

@@ -1,0 +1,151 @@
+//! Backups and restores of clusters that keep jobs, events or an outbox in PostgreSQL.
+
+use std::{
+    fs,
+    io::Read as _,
+    process::{Command, Stdio},
+};
+
+use purlin_testkit::TestPostgres;
+use tokio::runtime::Runtime;
+
+use crate::support::{Cluster, Sandbox, TIMEOUT, code_and_output, wait_until};
+
+const STORES: &[&str] = &["PURLIN_EVENTS__POSTGRES_URL_FILE", "PURLIN_WORK__POSTGRES_URL_FILE"];
+const OUTBOX: &[&str] = &["PURLIN_WORK__OUTBOX_URL_FILE"];
+
+struct Server(TestPostgres, Runtime);
+
+impl Server {
+    fn start() -> Option<Self> {
+        let runtime = Runtime::new().unwrap();
+        TestPostgres::is_available().then(|| Self(runtime.block_on(TestPostgres::start()), runtime))
+    }
+
+    /// Starts a node whose `settings` name a new database, and returns it with the URL.
+    fn node(&self, database: &str, settings: &[&'static str]) -> (Cluster, String) {
+        let url = self.1.block_on(self.0.create_database(database));
+        (node_at(&url, settings), url)
+    }
+}
+
+fn node_at(url: &str, settings: &[&'static str]) -> Cluster {
+    let mut sandbox = Sandbox::new();
+    let file = sandbox.path("url").display().to_string();
+    fs::write(&file, url).unwrap();
+    sandbox.env.extend(settings.iter().map(|name| (*name, file.clone())));
+    let cluster = Cluster::start_with(sandbox, 1, &[]);
+    cluster.sandbox.wait_for_output("jobs ls", "");
+    cluster
+}
+
+/// Waits until a client program of PostgreSQL succeeds. The node may not have created its tables yet.
+fn run(program: &str, url: &str, arguments: &[&str]) {
+    wait_until("the program succeeds", TIMEOUT, || {
+        Command::new(program)
+            .args(["-d", url])
+            .args(arguments)
+            .output()
+            .unwrap()
+            .status
+            .success()
+            .then_some(())
+    });
+}
+
+fn copy(from: &Cluster, to: &Cluster) -> String {
+    from.sandbox.expect_exit(0, &format!("backup {}", to.sandbox.path("file").display()));
+    to.sandbox.expect_exit(0, "restore file")
+}
+
+#[test]
+fn events_and_jobs_are_restored_into_another_database() {
+    let Some(server) = Server::start() else { return };
+    let [old, new] = ["old", "new"].map(|it| server.node(it, STORES).0);
+    for line in ["eventstore append Noted 1", "jobs enqueue mail"] {
+        old.sandbox.wait_for_output(line, "");
+    }
+    assert!(copy(&old, &new).contains("1 job, 1 event"));
+    let appended = new.sandbox.json("eventstore append Noted 2");
+    assert!(appended["last"].as_u64() > Some(1_000_000), "{appended}");
+}
+
+#[test]
+fn imported_events_pass_the_comparison() {
+    let Some(server) = Server::start() else { return };
+    let (old, new) = (Cluster::start(1), server.node("new", STORES).0);
+    old.sandbox.wait_for_output("eventstore append Noted 1", "");
+    fs::write(old.sandbox.path("events"), old.sandbox.expect_exit(0, "eventstore export")).unwrap();
+    old.sandbox.expect_exit(0, "eventstore import events --scope copy");
+    assert!(copy(&old, &new).contains("2 events"));
+}
+
+#[test]
+fn the_waiting_rows_of_an_outbox_become_jobs_of_the_restored_cluster() {
+    const INSERT_STUCK_ROWS: &str = r#"
+        CREATE FUNCTION skip() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+        CREATE TRIGGER stuck BEFORE UPDATE ON purlin_outbox FOR EACH ROW EXECUTE FUNCTION skip();
+        INSERT INTO purlin_outbox (job) SELECT '{"kind": "mail"}' FROM generate_series(1, 600)"#;
+    let Some(server) = Server::start() else { return };
+    for (name, settings) in [("stores", STORES), ("outbox", OUTBOX)] {
+        let ((old, url), new) = (server.node(name, settings), Cluster::start(1));
+        run("psql", &url, &["-c", INSERT_STUCK_ROWS]);
+        assert!(copy(&old, &new).contains("600 outbox rows"), "{name}");
+        new.sandbox.expect_exit(0, "restore file --overwrite");
+        assert!(new.sandbox.expect_exit(0, "backup after").contains("600 jobs"), "{name}");
+    }
+}
+
+#[test]
+fn a_table_that_is_rewritten_during_a_backup_makes_it_partial() {
+    let Some(server) = Server::start() else { return };
+    let (cluster, url) = server.node("old", STORES);
+    (0..40).for_each(|_| cluster.sandbox.wait_for_output("eventstore append Noted 1", ""));
+    // The buffers between the node and the pipe must not take all events.
+    run("psql", &url, &["-c", "UPDATE purlin_events SET data = repeat('1', 900000)"]);
+    let mut backup = cluster.sandbox.purlin(&["backup", "-"]);
+    let mut backup = backup.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    backup.stdout.as_mut().unwrap().read_exact(&mut [0; 4_096]).unwrap();
+    run("psql", &url, &["-c", "ALTER TABLE purlin_events ADD COLUMN n float DEFAULT random()"]);
+    let (code, _, said) = code_and_output(&backup.wait_with_output().unwrap());
+    assert!(code == Some(3) && said.contains("purlin_events was rewritten"), "{code:?} {said}");
+}
+
+#[test]
+fn a_database_whose_tables_the_role_cannot_see_makes_a_backup_partial() {
+    let Some(server) = Server::start() else { return };
+    let (cluster, url) = server.node("old", STORES);
+    cluster.sandbox.wait_for_output("eventstore append Noted 1", "");
+    run("psql", &url, &["-c", "ALTER DATABASE old SET search_path = absent"]);
+    assert!(cluster.sandbox.expect_exit(3, "backup file --skip jobs").contains("without events"));
+}
+
+#[test]
+fn a_backup_needs_only_two_sessions_of_a_pooler() {
+    let Some(server) = Server::start() else { return };
+    let Some((_pooler, url)) = server.1.block_on(server.0.pooler(2)) else { return };
+    let cluster = node_at(&url, STORES);
+    cluster.sandbox.wait_for_output("eventstore append Noted 1", "");
+    assert!(cluster.sandbox.expect_exit(0, "backup file").contains("1 event"));
+}
+
+#[test]
+fn the_restore_of_a_dump_on_the_same_server_repeats_no_position_and_no_job_id() {
+    let Some(server) = Server::start() else { return };
+    let (cluster, url) = server.node("old", STORES);
+    let (user, dump) = (&cluster.sandbox, cluster.sandbox.path("dump").display().to_string());
+    let write = || {
+        let lines = ["eventstore append Noted 1", "jobs enqueue mail"];
+        lines.iter().for_each(|line| user.wait_for_output(line, ""));
+    };
+    write();
+    run("pg_dump", &url, &["--clean", "-f", &dump]);
+    write();
+    run("psql", &url, &["--single-transaction", "-v", "ON_ERROR_STOP=1", "-f", &dump]);
+    user.wait_for_output("jobs ls", "");
+    let numbers = [
+        user.json("eventstore append Noted 1")["last"].as_u64(),
+        user.expect_exit(0, "jobs enqueue mail").parse().ok(),
+    ];
+    assert!(numbers.iter().all(|it| *it > Some(1_000_000)), "{numbers:?}");
+}

@@ -1,0 +1,45 @@
+//! The markers by which the sinks of pipelines recognise the messages that they have written to a table.
+
+use serde::Deserialize;
+
+use crate::{Json, Table, TableError, Tables, Transaction};
+
+/// The table of markers in each group that has a sink. For Purlin's own crates.
+pub const MARKERS: &str = "_pipeline_writes";
+const PAGE_ROWS: usize = 1_000;
+
+#[derive(Deserialize)]
+struct Marker {
+    id: String,
+    /// Set if the id does not begin with the table's name and a slash.
+    table: Option<String>,
+}
+
+/// Deletes the markers of `restored`, which are tables of one group. Their rows return to an earlier state, so the
+/// sinks must write the later messages again.
+pub(super) async fn delete(tables: &Tables, restored: &[Table<Json>]) -> Result<(), TableError> {
+    let Some(first) = restored.first() else { return Ok(()) };
+    let Some(markers) = &first.find_beside(MARKERS).await? else { return Ok(()) };
+    let stale_id = |row: &Json| {
+        let Marker { id, table } = serde_json::from_str(row.as_str()).ok()?;
+        let has = |name: &str| {
+            table.as_deref() == Some(name)
+                || id.strip_prefix(name).is_some_and(|it| it.starts_with('/'))
+        };
+        restored.iter().any(|it| has(it.name())).then(|| Json::from_value(&id))
+    };
+    let mut query = markers.query().limit(PAGE_ROWS);
+    loop {
+        let page = query.page().await?;
+        let ids = page.rows.iter().filter_map(|it| stale_id(&it.row));
+        let ids = &ids.collect::<Result<Vec<_>, _>>()?;
+        if !ids.is_empty() {
+            let delete = |tx: Transaction| async move {
+                ids.iter().try_for_each(|it| tx.delete(markers, it))
+            };
+            tables.transact(delete).await?;
+        }
+        let Some(next) = page.next else { return Ok(()) };
+        query = markers.query().limit(PAGE_ROWS).after(&next);
+    }
+}
