@@ -87,6 +87,11 @@ trait Sink: Send + Sync + 'static {
         batch: &Batch,
     ) -> impl Future<Output = Result<(), HandlerError>> + Send;
 
+    /// Whether a restore has changed the read model since it was built.
+    fn is_restored(&self) -> impl Future<Output = Result<bool, HandlerError>> + Send {
+        async { Ok(false) }
+    }
+
     /// Makes readers see `generation`. It may be called again, also by several nodes at once.
     fn swap(&self, generation: u64) -> impl Future<Output = Result<(), HandlerError>> + Send;
 }

@@ -87,7 +87,7 @@ pub use self::{
 #[doc(hidden)]
 pub use self::{
     capability::{
-        markers::MARKERS,
+        markers::{CHECKPOINTS, MARKERS},
         parts::{check_new_name, read_page as read_backup_page},
         tail::Tail,
     },

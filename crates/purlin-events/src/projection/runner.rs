@@ -34,6 +34,8 @@ struct Runner<S> {
     tasks: JoinSet<()>,
     /// The head at the previous check. A generation that has passed it has caught up.
     target: Option<u64>,
+    /// The version of the last restore that is known not to have changed the read model.
+    restore: u64,
 }
 
 pub(super) async fn start<P: Projection>(
@@ -57,6 +59,7 @@ pub(super) async fn start<P: Projection>(
         running: BTreeMap::new(),
         tasks: JoinSet::new(),
         target: None,
+        restore: 0,
     };
     // The first check reports a failing setup to the caller.
     match Box::pin(runner.check()).await {
@@ -115,6 +118,9 @@ impl<S: Sink> Runner<S> {
                 self.begin(number, is_live, revision).await?;
             }
         }
+        if let [(number, true)] = wanted[..] {
+            self.rebuild_if_restored(number).await?;
+        }
         if !control.retired.is_empty() {
             self.scope.clear_retired(name).await?;
         }
@@ -123,6 +129,25 @@ impl<S: Sink> Runner<S> {
             Some((number, _)) => self.approach(*number, control, revision).await.map(|()| true),
             None => Ok(false),
         }
+    }
+
+    /// Replaces the live generation `number` if a restore has changed its read model.
+    async fn rebuild_if_restored(&mut self, number: u64) -> Result<(), HandlerError> {
+        let (restoring, version) = (&self.scope.0.runtime.restoring, self.version);
+        let restore = restoring.version();
+        if restore == self.restore || restoring.unfinished().is_some() {
+            return Ok(());
+        } else if !self.sink.is_restored().await? {
+            self.restore = restore;
+            return Ok(());
+        }
+        tracing::warn!(
+            scope = self.scope.name(),
+            projection = self.name,
+            "rebuilding after a restore"
+        );
+        self.scope.change_control(self.name, |control| control.replace(number, version)).await?;
+        Ok(())
     }
 
     /// Starts the consumer of a generation, unless the control record has changed since `revision`.

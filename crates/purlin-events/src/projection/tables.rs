@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use purlin_tables::{Json, Table, TableError, Tables, Transaction};
+use purlin_tables::{CHECKPOINTS, Json, Table, TableError, Tables, Transaction};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
@@ -48,7 +48,7 @@ impl Scope {
         let sink = TableSink {
             scope: self.clone(),
             tables: tables.clone(),
-            checkpoints: Box::pin(first.beside("_checkpoints", "name")).await.map_err(convert)?,
+            checkpoints: Box::pin(first.beside(CHECKPOINTS, "name")).await.map_err(convert)?,
             names: owned.iter().map(ToString::to_string).collect(),
             owned: opened,
             name: format!("{}/{}", self.name(), P::NAME),
@@ -140,6 +140,9 @@ impl<P: Projection<Tx = Transaction>> TableSink<P> {
             self.write(&tx, &self.name, own(false))?;
             return Ok(false);
         }
+        for table in &self.owned {
+            tx.delete(&self.checkpoints, &Json::from_value(&table.restored_key())?)?;
+        }
         tx.restrict_writes(Arc::clone(&self.names));
         self.projection.setup(&mut tx).await?;
         self.write(&tx, &self.name, own(true))?;
@@ -187,6 +190,15 @@ impl<P: Projection<Tx = Transaction>> Sink for TableSink<P> {
                 Err(HandlerError::temporary("the tables are being rebuilt"))
             }
         }
+    }
+
+    async fn is_restored(&self) -> Result<bool, HandlerError> {
+        for table in &self.owned {
+            if self.checkpoints.get(&Json::from_value(&table.restored_key())?).await?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     async fn swap(&self, _: u64) -> Result<(), HandlerError> {

@@ -302,6 +302,9 @@ async fn restore(tables: &Tables, group: &str, piece: Piece) -> Result<(), Table
                 defined.push(Table::define(Arc::clone(&group), definition).await?);
             }
             Box::pin(super::markers::delete(tables, &defined)).await?;
+            let record = tables.restoring().unfinished();
+            let is_merged = record.is_some_and(|it| it.merged.iter().any(|kind| kind == "tables"));
+            Box::pin(super::markers::outdate_checkpoints(&defined, is_merged)).await?;
         }
         Piece::Rows(rows) => {
             let mut opened = BTreeMap::new();

@@ -1,11 +1,13 @@
-//! The markers by which the sinks of pipelines recognise the messages that they have written to a table.
+//! The records by which sinks and projections know what they have written to a table. A restore of the table outdates them.
 
 use serde::Deserialize;
 
-use crate::{Json, Table, TableError, Tables, Transaction};
+use crate::{Json, Table, TableError, Tables, Transaction, limits::TTL_MAX};
 
 /// The table of markers in each group that has a sink. For Purlin's own crates.
 pub const MARKERS: &str = "_pipeline_writes";
+/// The table of the positions of projections in each group that has one. For Purlin's own crates.
+pub const CHECKPOINTS: &str = "_checkpoints";
 const PAGE_ROWS: usize = 1_000;
 
 #[derive(Deserialize)]
@@ -41,5 +43,34 @@ pub(super) async fn delete(tables: &Tables, restored: &[Table<Json>]) -> Result<
         }
         let Some(next) = page.next else { return Ok(()) };
         query = markers.query().limit(PAGE_ROWS).after(&next);
+    }
+}
+
+/// Makes the projections that own one of `restored` rebuild it. Its rows may be of two moments, which no checkpoint describes.
+pub(super) async fn outdate_checkpoints(
+    restored: &[Table<Json>],
+    is_merged: bool,
+) -> Result<(), TableError> {
+    let Some(first) = restored.first() else { return Ok(()) };
+    let Some(checkpoints) = first.find_beside(CHECKPOINTS).await? else { return Ok(()) };
+    if !is_merged && restored.iter().any(|it| it.name() == checkpoints.name()) {
+        return Ok(());
+    }
+    for table in
+        restored.iter().filter(|it| !it.name().rsplit('.').take(1).any(|it| it.starts_with('_')))
+    {
+        let row = Json::from_value(&serde_json::json!({ "name": table.restored_key() }))?;
+        // The comparison at the end of a restore leaves out the rows that expire.
+        checkpoints.put(&row).ttl(TTL_MAX).await?;
+    }
+    Ok(())
+}
+
+impl Table<Json> {
+    /// Returns the key of the row in [`CHECKPOINTS`] which says that a restore has changed this table.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn restored_key(&self) -> String {
+        format!("/restored/{}", self.name())
     }
 }

@@ -335,6 +335,34 @@ async fn a_projection_into_tables_counts_each_event_once_also_after_a_rebuild() 
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_projection_rebuilds_the_tables_that_a_restore_has_overwritten() {
+    use futures_util::TryStreamExt as _;
+    use purlin::host::restoring::{Record, exempt};
+
+    let cluster = TestCluster::builder().voters(1).start(1).await;
+    let node = &cluster.nodes[&1];
+    let (scope, tables, host) = (node.event_store().default_scope(), node.tables(), node.host());
+    eventually("the scope answers", async || scope.info().await.ok()).await;
+    sum_with::<1>(&scope, tables, 10).await;
+    let (_, part) = host.backup_parts().into_iter().find(|it| it.0 == "tables").unwrap();
+    let pages: Vec<_> = part.export(host).try_collect().await.unwrap();
+    sum_with::<1>(&scope, tables, 20).await;
+    let totals = tables.open::<Total>().await.unwrap();
+    let owned = [totals.name()];
+    let running = scope.project_tables(tables, &owned, Sums::<1>(totals.clone())).await.unwrap();
+    let (id, merged) = ("1".to_owned(), vec!["tables".to_owned()]);
+    host.record_restore(Record { id, merged, ..Record::default() }).await.unwrap();
+    for page in pages {
+        exempt(part.restore(host, page)).await.unwrap();
+    }
+    host.record_restore(Record::default()).await.unwrap();
+    let is_complete = async || totals.get("paid").await.unwrap().filter(|it| it.sum == 20);
+    eventually("the sum is complete", is_complete).await;
+    running.stop().await;
+    cluster.stop().await;
+}
+
 #[tokio::test]
 async fn a_plain_write_of_a_row_that_its_transaction_has_read_is_refused() {
     let (_dir, node, users) = with_users().await;
