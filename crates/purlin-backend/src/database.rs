@@ -209,7 +209,14 @@ impl Connection {
 
     async fn script(&mut self, script: String) -> sqlx::Result<Vec<PgRow>> {
         let rows = in_time(self.0.fetch_all(AssertSqlSafe(script))).await;
-        rows.inspect_err(|error| self.1.iter().for_each(|it| it.record_failure(error)))
+        self.checked(rows)
+    }
+
+    fn checked(&self, rows: sqlx::Result<Vec<PgRow>>) -> sqlx::Result<Vec<PgRow>> {
+        match &self.1 {
+            Some(snapshot) => snapshot.check(rows),
+            None => rows,
+        }
     }
 
     /// Runs `script` as a whole transaction in one round trip, so that a paused node cannot keep
@@ -240,8 +247,10 @@ impl Connection {
     fn beginning(&self, isolation: &str) -> String {
         match self.1.as_ref().map(|snapshot| &snapshot.id) {
             None => format!("BEGIN ISOLATION LEVEL {isolation}; {LOCAL_SETTINGS}"),
+            // A policy that hides rows must fail the read.
             Some(id) => format!(
-                "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET TRANSACTION SNAPSHOT '{id}'; {LOCAL_SETTINGS}"
+                "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET TRANSACTION SNAPSHOT '{id}';
+                SET LOCAL row_security = off; {LOCAL_SETTINGS}"
             ),
         }
     }
@@ -250,7 +259,8 @@ impl Connection {
     /// parameters to different sessions.
     #[purlin_macros::compiled_once]
     pub async fn rows(&mut self, statement: Statement<'_>) -> sqlx::Result<Vec<PgRow>> {
-        in_time(self.0.fetch_all(statement.persistent(false))).await
+        let rows = in_time(self.0.fetch_all(statement.persistent(false))).await;
+        self.checked(rows)
     }
 
     #[purlin_macros::compiled_once]

@@ -14,6 +14,7 @@
 mod choice;
 #[cfg(feature = "replicated")]
 mod client;
+mod continuity;
 #[cfg(feature = "postgres")]
 #[doc(hidden)]
 pub mod database;
@@ -32,6 +33,7 @@ pub use self::client::confirm_index;
 pub use self::database::{DatabaseUrl, postgres_options};
 pub use self::{
     choice::{StoreKind, StoreSpec, scrub_every},
+    continuity::Continuity,
     deferred::{Deferred, wait_after},
     error::{BATCH_BYTES_MAX, StoreError},
     first_use::FirstUse,

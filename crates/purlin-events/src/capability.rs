@@ -165,6 +165,7 @@ impl Capability for EventsCapability {
             scopes_max: settings.count("events.scopes_max"),
             scopes: Mutex::default(),
             runtime: Arc::new(runtime),
+            continuity: purlin_backend::Continuity::default(),
         }));
         if let Source::Replicated(manager) = &store.0.source {
             manager.raise_after_recovery::<OnDisk<EventMachine>>(|at_us| {

@@ -59,6 +59,7 @@ pub fn read_page(page: Page, edit: &Edit, contents: &mut Contents) -> Result<Opt
 /// The jobs that are in tables of PostgreSQL. Those of the engine are records, which the server copies.
 pub(crate) struct JobPart {
     pub(crate) work: Work,
+    pub(crate) continuity: purlin_backend::Continuity,
     /// Set if the history is in PostgreSQL.
     pub(crate) history: Option<HistoryPart>,
     #[cfg(feature = "postgres")]
@@ -79,16 +80,27 @@ impl BackupPart for JobPart {
     }
 
     fn export_from<'a>(&'a self, source: &'a Source) -> Option<Pages<'a>> {
-        let all = self.history.iter().map(|it| it.pages(source));
+        let history = stream::iter(self.history.as_ref().map(|it| it.pages(source))).flatten();
         #[cfg(feature = "postgres")]
-        let all = self.outbox.iter().map(|it| it.pages(source)).chain(all);
-        Some(Box::pin(stream::iter(Vec::from_iter(all)).flatten()))
+        if let Some(outbox) = &self.outbox {
+            return Some(Box::pin(outbox.pages(&**self.work.store(), source).chain(history)));
+        }
+        let checked = stream::once(Box::pin(outbox::check_readers(&self.work, source)));
+        Some(Box::pin(
+            checked.filter_map(|it| std::future::ready(it.err().map(Err))).chain(history),
+        ))
     }
 
-    fn restore<'a>(&'a self, _: &'a Host, page: Page) -> BoxFuture<'a, Result<(), BackupError>> {
+    fn restore<'a>(&'a self, host: &'a Host, page: Page) -> BoxFuture<'a, Result<(), BackupError>> {
         Box::pin(async move {
-            if let Some(rows) = outbox::decode(&page) {
-                return outbox::restore(&**self.work.store(), rows).await;
+            let (store, rows) = (&**self.work.store(), outbox::decode(&page));
+            if store.name() == "postgres" {
+                let history = store.history().await.map_err(outbox::unavailable)?;
+                let part = if rows.is_some() { outbox::PART } else { history::PART };
+                self.continuity.check(host, part, history.unwrap_or(0))?;
+            }
+            if let Some(rows) = rows {
+                return outbox::restore(store, rows).await;
             }
             let jobs = history::decode(&page).ok_or_else(|| BackupError::unreadable(&page))?;
             let why = "this history needs a job store in PostgreSQL with work.history: pass --skip jobs/history";

@@ -133,6 +133,7 @@ impl Capability for WorkCapability {
             tasks: Arc::new(FirstUse::new(Handle::current())),
             backup: JobPart {
                 work: work.clone(),
+                continuity: purlin_backend::Continuity::default(),
                 history: (work.inner.history.clone())
                     .filter(|_| store.kind == WorkStore::Postgres)
                     .map(|history| HistoryPart { work: work.clone(), history }),

@@ -13,10 +13,11 @@ use purlin_host::{
     BoxFuture,
     cut::{Absent, Cut, Participant, Pinned, Round, Void},
 };
-use sqlx::Row as _;
+use sqlx::{Row as _, postgres::PgRow};
 use tokio::{sync::oneshot, time::timeout};
 
 use super::{Connection, Database, INSUFFICIENT_PRIVILEGE, Timeline, in_time};
+use crate::StoreError;
 
 /// The transaction holds no lock, but it delays vacuum. So the server ends it when its node has frozen.
 ///
@@ -32,15 +33,10 @@ const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(5);
 
 /// Ends a transaction that has read a snapshot. A table appears empty in it after `TRUNCATE` and after an `ALTER TABLE` that
 /// rewrites it. A lock would prevent that, but all writers would then queue behind such a statement until the backup ends.
-pub(super) const CHECKED_COMMIT: &str = r"DO $$
-    DECLARE name text := (SELECT min(relname) FROM pg_class
-        WHERE relname LIKE 'purlin\_%' AND relkind = 'r' AND pg_table_is_visible(oid) IS NOT false
-            AND relfilenode IS DISTINCT FROM pg_relation_filenode(oid));
-    BEGIN
-        IF name IS NOT NULL THEN
-            RAISE 'the table % was rewritten or dropped during the backup', name;
-        END IF;
-    END $$; COMMIT";
+pub(super) const CHECKED_COMMIT: &str = r"SELECT relname::text AS rewritten FROM pg_class
+    WHERE relname LIKE 'purlin\_%' AND relkind = 'r' AND relfilenode IS DISTINCT FROM pg_relation_filenode(oid)
+        AND relnamespace IN (SELECT oid FROM pg_namespace WHERE nspname = ANY (current_schemas(false)));
+    COMMIT";
 
 /// An open transaction, and the name of its snapshot.
 #[derive(Debug)]
@@ -48,26 +44,36 @@ pub struct Snapshot {
     pub(super) id: String,
     /// Identifies the server and the database.
     place: String,
+    installations: String,
     is_lost: Arc<AtomicBool>,
     /// Dropping it ends the transaction.
     _holder: oneshot::Sender<()>,
 }
 
 impl Snapshot {
-    /// Records that a read has failed with `error`, if another snapshot may not.
-    pub(super) fn record_failure(&self, error: &sqlx::Error) {
-        if error
-            .as_database_error()
-            .is_some_and(|it| it.code().is_none_or(|it| it != INSUFFICIENT_PRIVILEGE))
-        {
-            self.is_lost.store(true, Ordering::Relaxed);
-        }
+    /// Returns the result of a read, or an error if it ends with a row of [`CHECKED_COMMIT`]. Records a failure that
+    /// another snapshot may not have.
+    pub(super) fn check(&self, rows: sqlx::Result<Vec<PgRow>>) -> sqlx::Result<Vec<PgRow>> {
+        let checked = rows.and_then(|rows| {
+            match rows.last().and_then(|it| it.try_get::<&str, _>("rewritten").ok()) {
+                Some(table) => Err(sqlx::Error::InvalidArgument(format!(
+                    "the table {table} was rewritten or dropped during the backup"
+                ))),
+                None => Ok(rows),
+            }
+        });
+        checked.inspect_err(|error| {
+            let code = error.as_database_error().and_then(|it| it.code());
+            self.is_lost
+                .fetch_or(code.is_none_or(|it| it != INSUFFICIENT_PRIVILEGE), Ordering::Relaxed);
+        })
     }
 }
 
 impl Pinned for Snapshot {
+    /// Answers any query with the ids of the database's installations and of its timeline, one in each line.
     fn query(&self, _: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>, String>> {
-        Box::pin(async { Err("it is in PostgreSQL".to_owned()) })
+        Box::pin(async { Ok(self.installations.clone().into()) })
     }
 }
 
@@ -75,6 +81,7 @@ struct Reader {
     name: &'static str,
     database: String,
     connection: Connection,
+    installations: String,
     /// The id and the place of the snapshot, or why the database cannot be backed up.
     exported: Option<Result<(String, String), String>>,
 }
@@ -83,9 +90,19 @@ impl Database {
     /// Returns the participant that adds a [`Snapshot`] of this database to a cut as `name`.
     #[purlin_macros::compiled_once]
     pub async fn pin(&self, name: &'static str) -> Box<dyn Participant> {
-        match self.connect().await {
-            Ok(connection) => {
-                Box::new(Reader { name, database: format!("{self:?}"), connection, exported: None })
+        const INSTALLATIONS: &str = "SELECT string_agg(id, chr(10)) FROM purlin_formats";
+        let opened = async {
+            let mut connection = self.connect().await?;
+            let row = connection.unless_refused(INSTALLATIONS).await?;
+            Ok::<_, StoreError>((
+                connection,
+                row.and_then(|it| it.try_get(0).ok()).unwrap_or_default(),
+            ))
+        };
+        match opened.await {
+            Ok((connection, installations)) => {
+                let database = format!("{self:?}");
+                Box::new(Reader { name, database, connection, installations, exported: None })
             }
             Err(error) => Box::new(Absent(name.to_owned(), error.to_string())),
         }
@@ -135,7 +152,7 @@ impl Participant for Reader {
     }
 
     fn finish(self: Box<Self>, cut: &mut Cut) -> Round<'_> {
-        let Self { name, database, connection, exported } = *self;
+        let Self { name, database, connection, installations, exported } = *self;
         let exported = exported.expect("a cut reads each participant before it finishes");
         let snapshot = exported.map(|(id, place)| -> Arc<dyn Pinned> {
             // Stores in one database share a snapshot, and so need only one session of a pooler for it.
@@ -143,7 +160,13 @@ impl Participant for Reader {
             others.find(|it| it.place == place).unwrap_or_else(|| {
                 let (_holder, ended) = oneshot::channel();
                 tokio::spawn(keep_open(connection, ended));
-                Arc::new(Snapshot { id, place, is_lost: Arc::clone(&cut.has_lost_pin), _holder })
+                Arc::new(Snapshot {
+                    id,
+                    place,
+                    installations,
+                    is_lost: Arc::clone(&cut.has_lost_pin),
+                    _holder,
+                })
             })
         });
         cut.stores.insert(name.to_owned(), snapshot.map_err(|why| format!("{database}: {why}")));

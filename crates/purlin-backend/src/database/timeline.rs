@@ -18,8 +18,8 @@ const NOW: &str = "(extract(epoch FROM clock_timestamp()) * 1000000)::bigint";
 pub struct Timeline {
     /// The random number of the server, which its standbys share. 0 if the server does not tell.
     pub system: u64,
-    /// 0 in the first history, and greater in each later one. It is a Unix time in microseconds if the role may
-    /// write to `purlin_formats`.
+    /// 0 in the first history, and greater in each later one. It is about a Unix time in microseconds, unless no
+    /// role has ever written the row `purlin_timeline`.
     pub began_at: u64,
     /// When the server started, in Unix microseconds. Without it, only the restore of a dump changes the timeline.
     pub started_at: u64,
@@ -61,12 +61,20 @@ impl Connection {
             found =
                 self.unless_refused(&format!("{}; {find}", record.replace(":now", NOW))).await?;
         }
+        if found.is_none() {
+            // The role cannot record the change. Each start of the server and each dump then begins a new history.
+            let oid = number(&row, 3)?;
+            let unrecorded = format!(
+                "SELECT {started_at} + {oid} FROM purlin_formats WHERE name = 'purlin_timeline'"
+            );
+            found = self.unless_refused(&unrecorded).await?;
+        }
         let began_at = found.map_or(Ok(timeline.saturating_sub(1) << 40), |row| number(&row, 0))?;
         Ok(Timeline { system, began_at, started_at })
     }
 
     /// Returns the last row of `script`. A standby, a hosted server or a role with few privileges may refuse it.
-    async fn unless_refused(
+    pub(super) async fn unless_refused(
         &mut self,
         script: &str,
     ) -> sqlx::Result<Option<sqlx::postgres::PgRow>> {

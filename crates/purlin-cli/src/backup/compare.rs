@@ -101,10 +101,11 @@ fn differences(
                 (format!("its {count} items have another digest than the backup's"), is_merged)
             }
             0 => (format!("it has {count} items, and the backup has {expected}"), is_merged),
-            // The audit history of flags has a bound, which two histories together can exceed.
+            // The audit history of flags has a bound, which two histories together can exceed. The cluster's own job may
+            // have ended, and moved to the history.
             missing => (
                 format!("{missing} of the backup's items are missing or have another value"),
-                kind == "cells" || (is_merged && kind == "flags"),
+                kind == "cells" || (is_merged && matches!(kind, "flags" | "jobs")),
             ),
         };
         if may_differ { &mut found.merged } else { &mut found.failed }.insert(part.clone(), text);

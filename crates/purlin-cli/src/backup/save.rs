@@ -224,7 +224,7 @@ async fn save(
 /// Returns the file's name, and the new name of the earlier file if that was kept.
 ///
 /// The earlier file may be the last that has the data. So a partial backup does not replace it, and neither does the
-/// backup of another cluster, which may be an empty replacement.
+/// backup of another cluster or database, which may be an empty replacement.
 fn commit(
     file: PartialFile,
     path: &Path,
@@ -249,13 +249,17 @@ fn commit(
 
 /// Returns a name for the history of `earlier`, unless `later` continues it.
 fn other_history(earlier: &BackupSummary, later: &BackupSummary) -> Option<String> {
-    if earlier.history.iter().any(|it| later.history.contains(it)) {
-        return None;
-    }
-    // A backup of release 0.1.2 has no history.
-    let has_fallen = later.revision < earlier.revision;
-    let name = earlier.history.first().filter(|it| it.bytes().all(|it| it.is_ascii_hexdigit()));
-    name.cloned().or_else(|| has_fallen.then(|| earlier.revision.to_string()))
+    let (databases, cluster): (Vec<_>, Vec<_>) =
+        earlier.history.iter().partition(|it| it.starts_with("db-"));
+    let lost = match cluster.first() {
+        Some(first) if !cluster.iter().any(|it| later.history.contains(it)) => Some(*first),
+        _ => databases.into_iter().find(|it| !later.history.contains(it)),
+    };
+    // A backup of release 0.1.2 has no history. The revision of another cluster is lower, or has jumped in a restore.
+    let has_jumped =
+        cluster.is_empty() && later.revision.wrapping_sub(earlier.revision) > u32::MAX.into();
+    let name = lost.map(|it| it.replace(|it: char| !it.is_ascii_hexdigit(), ""));
+    name.or_else(|| has_jumped.then(|| earlier.revision.to_string()))
 }
 
 fn print(
@@ -271,7 +275,9 @@ fn print(
     let mut document =
         report::document(json!({ "file": path, "bytes": bytes, "encrypted": encrypted }), backup);
     if let Some(earlier) = earlier.map(|it| it.display().to_string()) {
-        output.note(&format!("{path} was a backup of another cluster, and is kept as {earlier}"));
+        output.note(&format!(
+            "{path} was a backup of another cluster or database, and is kept as {earlier}"
+        ));
         document["earlier"] = json!(earlier);
     }
     let encryption = if encrypted { "encrypted" } else { "not encrypted" };

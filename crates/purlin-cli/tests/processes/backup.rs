@@ -461,3 +461,23 @@ fn the_backup_of_another_cluster_keeps_the_file_that_it_replaces() {
     let kept = new.sandbox.json("backup file")["earlier"].as_str().unwrap().to_owned();
     assert!(new.sandbox.expect_exit(0, &format!("restore {kept}")).contains("4 events"));
 }
+
+#[test]
+fn overwrite_keeps_the_jobs_that_have_moved_to_the_history() {
+    let mut sandbox = Sandbox::new();
+    sandbox.env.push(("PURLIN_WORK__ENDED_IN_MEMORY", "10".to_owned()));
+    fs::write(sandbox.path("work.toml"), "[jobs.other]\ncommand = [\"true\"]\n").unwrap();
+    let cluster = Cluster::start_with(sandbox, 1, &["--work", "work.toml"]);
+    let user = &cluster.sandbox;
+    user.wait_for_output("jobs enqueue mail", "");
+    user.expect_exit(0, "backup file");
+    user.expect_exit(0, "jobs cancel 1");
+    wait_until("a job has moved to the history", TIMEOUT, || {
+        user.expect_exit(0, "jobs enqueue other --wait");
+        let metrics = request(cluster.http_port, "GET", "/metrics", "")?;
+        let moved = metrics.lines().find_map(|it| it.strip_prefix("purlin_work_moved_total "))?;
+        (moved != "0").then_some(())
+    });
+    user.expect_exit(0, "restore file --overwrite");
+    assert!(user.expect_exit(0, "jobs show 1").contains("cancelled"));
+}

@@ -9,10 +9,14 @@ use std::{
 use purlin_testkit::TestPostgres;
 use tokio::runtime::Runtime;
 
-use crate::support::{Cluster, Sandbox, TIMEOUT, code_and_output, wait_until};
+use crate::support::{Cluster, Sandbox, TIMEOUT, code_and_output, has_exited, wait_until};
 
 const STORES: &[&str] = &["PURLIN_EVENTS__POSTGRES_URL_FILE", "PURLIN_WORK__POSTGRES_URL_FILE"];
 const OUTBOX: &[&str] = &["PURLIN_WORK__OUTBOX_URL_FILE"];
+const INSERT_STUCK_ROWS: &str = r#"
+    CREATE FUNCTION skip() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+    CREATE TRIGGER stuck BEFORE UPDATE ON purlin_outbox FOR EACH ROW EXECUTE FUNCTION skip();
+    INSERT INTO purlin_outbox (job) SELECT '{"kind": "mail"}' FROM generate_series(1, 600)"#;
 
 struct Server(TestPostgres, Runtime);
 
@@ -30,10 +34,16 @@ impl Server {
 }
 
 fn node_at(url: &str, settings: &[&'static str]) -> Cluster {
+    node_with(&Vec::from_iter(settings.iter().map(|name| (*name, url))))
+}
+
+/// Each URL is in a file with the name of its setting.
+fn node_with(urls: &[(&'static str, &str)]) -> Cluster {
     let mut sandbox = Sandbox::new();
-    let file = sandbox.path("url").display().to_string();
-    fs::write(&file, url).unwrap();
-    sandbox.env.extend(settings.iter().map(|name| (*name, file.clone())));
+    for (name, url) in urls {
+        fs::write(sandbox.path(name), url).unwrap();
+        sandbox.env.push((name, sandbox.path(name).display().to_string()));
+    }
     let cluster = Cluster::start_with(sandbox, 1, &[]);
     cluster.sandbox.wait_for_output("jobs ls", "");
     cluster
@@ -82,10 +92,6 @@ fn imported_events_pass_the_comparison() {
 
 #[test]
 fn the_waiting_rows_of_an_outbox_become_jobs_of_the_restored_cluster() {
-    const INSERT_STUCK_ROWS: &str = r#"
-        CREATE FUNCTION skip() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
-        CREATE TRIGGER stuck BEFORE UPDATE ON purlin_outbox FOR EACH ROW EXECUTE FUNCTION skip();
-        INSERT INTO purlin_outbox (job) SELECT '{"kind": "mail"}' FROM generate_series(1, 600)"#;
     let Some(server) = Server::start() else { return };
     for (name, settings) in [("stores", STORES), ("outbox", OUTBOX)] {
         let ((old, url), new) = (server.node(name, settings), Cluster::start(1));
@@ -132,7 +138,11 @@ fn a_backup_needs_only_two_sessions_of_a_pooler() {
 #[test]
 fn the_restore_of_a_dump_on_the_same_server_repeats_no_position_and_no_job_id() {
     let Some(server) = Server::start() else { return };
-    let (cluster, url) = server.node("old", STORES);
+    restore_a_dump(server.node("owned", STORES));
+    restore_a_dump(without_ownership(&server));
+}
+
+fn restore_a_dump((cluster, url): (Cluster, String)) {
     let (user, dump) = (&cluster.sandbox, cluster.sandbox.path("dump").display().to_string());
     let write = || {
         let lines = ["eventstore append Noted 1", "jobs enqueue mail"];
@@ -148,4 +158,77 @@ fn the_restore_of_a_dump_on_the_same_server_repeats_no_position_and_no_job_id() 
         user.expect_exit(0, "jobs enqueue mail").parse().ok(),
     ];
     assert!(numbers.iter().all(|it| *it > Some(1_000_000)), "{numbers:?}");
+}
+
+#[test]
+fn a_new_store_that_has_read_the_same_outbox_gets_the_rows_of_the_backup() {
+    const MOVE_ONE_ROW: &str = r#"DROP TRIGGER stuck ON purlin_outbox; DELETE FROM purlin_outbox;
+        INSERT INTO purlin_outbox (job) VALUES ('{"kind": "later"}')"#;
+    let Some(server) = Server::start() else { return };
+    let url = server.1.block_on(server.0.create_database("application"));
+    let start = |name| {
+        let store = server.1.block_on(server.0.create_database(name));
+        node_with(&[(STORES[1], &store), (OUTBOX[0], &url)])
+    };
+    let old = start("old");
+    run("psql", &url, &["-c", INSERT_STUCK_ROWS]);
+    old.sandbox.expect_exit(0, "backup file");
+    let file = fs::read(old.sandbox.path("file")).unwrap();
+    drop(old);
+    let new = start("new");
+    fs::write(new.sandbox.path("file"), file).unwrap();
+    run("psql", &url, &["-c", MOVE_ONE_ROW]);
+    new.sandbox.wait_for_output("jobs ls", "later");
+    new.sandbox.expect_exit(0, "restore file --overwrite");
+    assert!(new.sandbox.expect_exit(0, "backup after").contains("601 jobs"));
+}
+
+/// Returns a node whose role does not own the tables, and the owner's URL. The database has an event and a job.
+fn without_ownership(server: &Server) -> (Cluster, String) {
+    const GRANT: &str = "CREATE ROLE node LOGIN PASSWORD 'fixture-secret';
+        GRANT ALL ON ALL TABLES IN SCHEMA public TO node; GRANT ALL ON ALL SEQUENCES IN SCHEMA public TO node;
+        REVOKE INSERT, UPDATE ON purlin_formats FROM node";
+    let (owner, url) = server.node("old", STORES);
+    for line in ["eventstore append Noted 1", "jobs enqueue mail"] {
+        owner.sandbox.wait_for_output(line, "");
+    }
+    drop(owner);
+    run("psql", &url, &["-c", GRANT]);
+    (node_at(&url.replace("//purlin:", "//node:"), STORES), url)
+}
+
+#[test]
+fn a_policy_that_hides_rows_makes_a_backup_partial() {
+    let Some(server) = Server::start() else { return };
+    let (cluster, url) = without_ownership(&server);
+    cluster.sandbox.expect_exit(0, "backup file");
+    run("psql", &url, &["-c", "ALTER TABLE purlin_events ENABLE ROW LEVEL SECURITY"]);
+    assert!(cluster.sandbox.expect_exit(3, "backup file").contains("without events"));
+}
+
+#[test]
+fn the_backup_of_another_database_keeps_the_file_that_it_replaces() {
+    let Some(server) = Server::start() else { return };
+    let (cluster, _) = server.node("old", &STORES[..1]);
+    let user = &cluster.sandbox;
+    user.wait_for_output("eventstore append Noted 1", "");
+    assert!((0..2).all(|_| user.json("backup file").get("earlier").is_none()));
+    fs::write(user.path("PURLIN_EVENTS__POSTGRES_URL_FILE"), server.0.url()).unwrap();
+    assert!(user.json("backup file").get("earlier").is_some());
+}
+
+#[test]
+fn a_backup_is_partial_while_no_node_reads_the_outbox() {
+    let Some(server) = Server::start() else { return };
+    let (mut cluster, url) = server.node("old", OUTBOX);
+    run("psql", &url, &["-c", r#"INSERT INTO purlin_outbox (job) VALUES ('{"kind": "mail"}')"#]);
+    cluster.sandbox.wait_for_output("jobs ls", "mail");
+    cluster.signal(1, nix::sys::signal::Signal::SIGKILL);
+    let pid = cluster.pid(1);
+    wait_until("the node has ended", TIMEOUT, || has_exited(pid).then_some(()));
+    cluster.sandbox.env.clear();
+    cluster.start_node(1);
+    cluster.sandbox.wait_for_output("jobs ls", "mail");
+    assert!(cluster.sandbox.expect_exit(3, "backup file").contains("without jobs/outbox"));
+    cluster.sandbox.expect_exit(0, "backup file --skip jobs/outbox");
 }

@@ -8,7 +8,7 @@ use purlin::{
     Node,
     host::{Host, cut::Source, selection::Selection},
 };
-use purlin_core::{Advice, NodeId, Outcome};
+use purlin_core::{Advice, Fnv1a, NodeId, Outcome};
 use purlin_replica::ReplicaSet;
 use purlin_route::Problem;
 
@@ -114,7 +114,7 @@ impl Snapshot {
         let summary = BackupSummary {
             cluster: node.config().cluster.name.to_string(),
             cell: node.host().settings().text("cells.name"),
-            history: history(&node),
+            history: [history(&node), databases(&source).await].concat(),
             node: node.id().name.to_string(),
             taken_at_ms,
             omitted_groups: groups.into_iter().collect(),
@@ -171,6 +171,19 @@ impl Snapshot {
 pub(super) fn history(node: &Node) -> Vec<String> {
     let history = node.transport().history().borrow().clone();
     history.iter().flat_map(|it| it.numbers()).map(|it| format!("{it:016x}")).collect()
+}
+
+/// Returns the entries of [`BackupSummary::history`] for the PostgreSQL databases of a backup.
+async fn databases(source: &Source) -> Vec<String> {
+    let mut all = BTreeSet::new();
+    for (name, store) in source.cut.iter().flat_map(|it| &it.stores) {
+        if let Some(store) = store.as_ref().ok().filter(|_| name.ends_with("(PostgreSQL)")) {
+            let ids = store.query(Vec::new()).await.unwrap_or_default();
+            let ids = ids.split(|it| *it == b'\n').filter(|it| !it.is_empty());
+            all.extend(ids.map(|it| format!("db-{:016x}", Fnv1a::hash(it))));
+        }
+    }
+    all.into_iter().collect()
 }
 
 /// Checks that `node` has all selected data. Returns the cluster's Raft groups other than `main`.

@@ -32,7 +32,8 @@ pub struct BackupSummary {
     /// The name of the cell, if the cluster is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cell: Option<String>,
-    /// The hexadecimal numbers that identify the founding of the cluster. Empty if it has no Raft group.
+    /// The hexadecimal numbers that identify the founding of the cluster, if it has a Raft group. Those of its
+    /// PostgreSQL databases begin with `db-`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub history: Vec<String>,
     /// The node that took the backup.

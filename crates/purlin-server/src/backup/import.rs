@@ -165,7 +165,7 @@ async fn prepare(
 }
 
 fn not_empty(found: &str) -> Problem {
-    let advice = "restore into a new cluster before it gets its work file, or pass --overwrite, or --as with an unused name";
+    let advice = "restore into a new cluster before it gets its work file and its outbox, or pass --overwrite, or --as with an unused name";
     refusal("not_empty", format!("the cluster already has {found}: {advice}"))
 }
 

@@ -128,7 +128,7 @@ async fn load_jobs(work: &Work, page: Vec<u8>) -> Result<Option<String>, WorkErr
     let raise = Command::raise_tokens_after_restore(&page, now_ms);
     let commands =
         Vec::from_iter([Command::LoadBackup { page: page.into() }].into_iter().chain(raise));
-    let refusal = match work.store().execute(&commands).await {
+    let refusal = match work.load_backup(commands).await {
         Ok(replies) => replies.into_iter().find_map(|it| Some(it.into_result().err()?.message)),
         Err(error @ StoreError::TooLarge(_)) => Some(error.to_string()),
         Err(error) => return Err(error.into()),

@@ -13,7 +13,7 @@ use super::backup::{FORMAT, Piece};
 use crate::{Tables, definition::split_name, machine::encode, tables::SYSTEM_GROUP};
 
 const PREFIX: &str = "tables/";
-const JOB_HISTORY: &str = "jobs/history";
+pub(super) const JOB_HISTORY: &str = "jobs/history";
 const PIPELINES: &str = "pipelines";
 
 /// Returns the part that holds `table`. Purlin's own tables belong to the capabilities that use them.

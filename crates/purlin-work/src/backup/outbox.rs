@@ -3,36 +3,75 @@
 //! A page is [`Rows`] in CBOR: format 2 of the pages of jobs. A restore enqueues them under the request keys that a
 //! reader of that outbox uses, so the new cluster needs no outbox, and adds no second job if it has the same one.
 
-use purlin_host::{BackupError, Page};
-use purlin_work_engine::{Command, NewJob, RefusalKind, Reply};
+use std::time::Duration;
 
-use crate::store::{Store, StoreError};
+use purlin_host::{BackupError, Page, cut::Source};
+use purlin_work_engine::{Command, NewJob, Query, QueryResult, RefusalKind, Reply};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    Work,
+    store::{Store, StoreError, pinned},
+};
 
 pub(crate) const PART: &str = "jobs/outbox";
 pub(crate) const FORMAT: u32 = 2;
+/// An outbox that has had no reader for this long counts as retired.
+pub(crate) const RETIRED_AFTER_MS: u64 = 7 * 24 * 3_600_000;
+/// A reader reports to the store every five seconds.
+const REPORT_WITHIN: Duration = Duration::from_secs(7);
 
 /// A row's id, its time of creation, the number of its import or 0, and its job.
 pub(crate) type Row = (u64, i64, u64, NewJob);
-/// The name of the outbox, the number of the store's last import from it, and some rows.
-pub(crate) type Rows = (String, u64, Vec<Row>);
+/// The name of the outbox, the number of the store's last import from it, the store's history, and some rows.
+pub(crate) type Rows = (String, u64, Option<u64>, Vec<Row>);
 
 pub(super) fn decode(page: &Page) -> Option<Rows> {
     minicbor::decode(&page.bytes).ok().filter(|_| page.version == FORMAT)
 }
 
+/// Makes the backup partial if an outbox has lost its reader. Call it if this node has no outbox, and so no alive member has.
+pub(super) async fn check_readers(work: &Work, source: &Source) -> Result<(), BackupError> {
+    let Some(cut) = source.cut.as_deref().filter(|_| source.selection.has(PART)) else {
+        return Ok(());
+    };
+    let Ok(QueryResult::Outboxes(mut all)) = pinned::query(cut, &Query::Outboxes).await else {
+        return Ok(());
+    };
+    let now_ms = work.clock().wall().as_millis();
+    all.retain(|it| it.read_at.is_some_and(|at| now_ms.saturating_sub(at) < RETIRED_AFTER_MS));
+    // The application may read an outbox itself, which no backup can then reach.
+    let deadline = Instant::now() + REPORT_WITHIN;
+    while !all.is_empty() && Instant::now() < deadline {
+        sleep(REPORT_WITHIN / 20).await;
+        if let Ok(QueryResult::Outboxes(now)) = work.store().query(&Query::Outboxes).await {
+            all.retain(|it| now.contains(it));
+        }
+    }
+    let why = "no running node has the URL of an outbox: start one with work.outbox_url_file";
+    match all.is_empty() {
+        true => Ok(()),
+        false => source.omit([PART.to_owned()], BackupError::Unavailable(why.to_owned())),
+    }
+}
+
+pub(super) fn unavailable(error: StoreError) -> BackupError {
+    BackupError::Unavailable(error.to_string())
+}
+
 pub(super) async fn restore(
     store: &dyn Store,
-    (source, saved, rows): Rows,
+    (source, saved, saved_history, rows): Rows,
 ) -> Result<(), BackupError> {
-    let unavailable = |error: StoreError| BackupError::Unavailable(error.to_string());
     // Its number is below all others, so this only repeats the reply to the last import.
     let repeat = Command::Import { source: source.clone(), sequence: 1, jobs: Vec::new() };
     let reply = store.execute(&[repeat]).await.map_err(unavailable)?.pop();
     let Some(Reply::Imported { sequence: last, refused }) = reply else {
         return Err(BackupError::Refused("the job store has too many outboxes".to_owned()));
     };
-    // This store has read on after the backup, and its imports have no request keys.
-    if store.name() == "postgres" && last > saved.max(1) {
+    // The same store has read on after the backup, so each row is a job or still in the outbox.
+    let history = store.history().await.map_err(unavailable)?;
+    if history.is_some() && history == saved_history && last > saved.max(1) {
         return Ok(());
     }
     let waits = |(id, _, import, _): &Row| {
@@ -61,8 +100,6 @@ pub(super) async fn restore(
 
 #[cfg(test)]
 mod tests {
-    use purlin_work_engine::{Query, QueryResult};
-
     use super::*;
     use crate::testing::TestWork;
 
@@ -75,7 +112,7 @@ mod tests {
         work.store().execute(&[import]).await.unwrap();
         let rows = Vec::from_iter([(1, 7), (2, 8), (3, 0)].map(|it| (it.0, 0, it.1, job.clone())));
         for _ in 0..2 {
-            restore(&**work.store(), ("o".to_owned(), 7, rows.clone())).await.unwrap();
+            restore(&**work.store(), ("o".to_owned(), 7, None, rows.clone())).await.unwrap();
         }
         let status = work.query(Query::Status).await.unwrap();
         assert!(matches!(status, QueryResult::Status(it) if it.jobs == 3));

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use futures_util::{TryStreamExt as _, stream};
 use minicbor::bytes::ByteVec;
 use purlin_host::{BackupError, Page, Pages, cut::Source};
-use purlin_work_engine::{Command, JobId, Query, QueryResult, Reply, Retention};
+use purlin_work_engine::{Command, JobId, Query, QueryResult, Reply, Retention, jobs_in_backup};
 
 use super::{History, Moved, Rows};
 use crate::{
@@ -21,6 +21,8 @@ const FORMAT: u32 = 1;
 const PAGE_JOBS: u32 = 1_000;
 /// The size after which a page takes no further job.
 const PAGE_BYTES: usize = 512 * 1024;
+/// The size of the store's own jobs in one batch of a restore.
+const OWN_BYTES_MAX: usize = crate::store::BATCH_BYTES_MAX / 2;
 /// A restore waits while more jobs than these must move, so that the engine deletes none.
 const SURPLUS_MAX: u64 = 10_000;
 const SURPLUS_POLL: Duration = Duration::from_millis(50);
@@ -78,7 +80,7 @@ impl HistoryPart {
             tokio::time::sleep(SURPLUS_POLL).await;
         }
         let loads = Vec::from_iter(pages.into_iter().map(|page| Command::LoadBackup { page }));
-        self.work.store().execute(&loads).await
+        self.work.load_backup(loads).await
     }
 
     pub(crate) fn pages<'a>(&'a self, source: &'a Source) -> Pages<'a> {
@@ -94,6 +96,44 @@ impl HistoryPart {
         let replies = self.load(pages).await.map_err(|it| unavailable(&it))?;
         let refusal = replies.into_iter().find_map(|reply| reply.into_result().err());
         refusal.map_or(Ok(()), |it| Err(BackupError::Refused(it.message)))
+    }
+}
+
+impl Work {
+    /// Executes `loads`, which are pages of a backup. The store keeps its own version of each of their jobs, or refuses a
+    /// different job with that id, also if its own has moved to the history.
+    #[doc(hidden)]
+    #[purlin_macros::compiled_once]
+    pub async fn load_backup(&self, loads: Vec<Command>) -> Result<Vec<Reply>, StoreError> {
+        let (store, record) = (self.store(), self.inner.restoring.unfinished());
+        let is_merged =
+            record.is_some_and(|it| it.merged.iter().any(|kind| kind == crate::backup::PART));
+        let mut own = Vec::new();
+        if let Some(history) = self.inner.history.as_ref().filter(|_| is_merged)
+            && history.is_used(&**store).await?
+        {
+            let jobs = loads.iter().flat_map(|load| match load {
+                Command::LoadBackup { page } => jobs_in_backup(page).unwrap_or_default(),
+                _ => Vec::new(),
+            });
+            let ids = Vec::from_iter(jobs.map(|it| it.id));
+            for ids in ids.chunks(PAGE_JOBS as usize) {
+                own.extend(history.rows.get(ids).await?);
+            }
+        }
+        // The last of them share the batch of the pages, so that they cannot move again in between.
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        for (_, page) in own {
+            bytes += page.len();
+            if bytes > OWN_BYTES_MAX {
+                store.execute(&std::mem::take(&mut batch)).await?;
+                bytes = page.len();
+            }
+            batch.push(Command::LoadBackup { page: page.into() });
+        }
+        let count = batch.len();
+        batch.extend(loads);
+        Ok(store.execute(&batch).await?.split_off(count))
     }
 }
 

@@ -12,7 +12,7 @@ use super::drain::{CREATED_AT, ROW_BYTES_MAX, parse};
 use crate::{
     backup::outbox::{FORMAT, PART, Rows},
     store::{
-        DatabaseUrl, StoreError,
+        DatabaseUrl, Store, StoreError,
         database::{Connection, Database},
         pinned, postgres,
     },
@@ -34,6 +34,7 @@ struct Pass {
     connection: Connection,
     source: String,
     sequence: u64,
+    history: Option<u64>,
     after: i64,
 }
 
@@ -47,11 +48,11 @@ impl Export {
         if self.is_in_store { None } else { Some(self.database.pin(SNAPSHOT).await) }
     }
 
-    pub(crate) fn pages<'a>(&'a self, source: &'a Source) -> Pages<'a> {
+    pub(crate) fn pages<'a>(&'a self, store: &'a dyn Store, source: &'a Source) -> Pages<'a> {
         let Some(cut) = source.cut.as_deref().filter(|_| source.selection.has(PART)) else {
             return Box::pin(stream::empty());
         };
-        let pages = stream::try_unfold(None, move |pass| Box::pin(self.next(cut, pass)));
+        let pages = stream::try_unfold(None, move |pass| Box::pin(self.next(store, cut, pass)));
         let omit = |error: StoreError| {
             let omitted = source.omit([PART.to_owned()], error);
             std::future::ready(
@@ -64,10 +65,11 @@ impl Export {
     /// Returns the next page, which is `None` if its rows are all invalid.
     async fn next(
         &self,
+        store: &dyn Store,
         cut: &Cut,
         pass: Option<Pass>,
     ) -> Result<Option<(Option<Page>, Option<Pass>)>, StoreError> {
-        let pass = if pass.is_some() { pass } else { self.begin(cut).await? };
+        let pass = if pass.is_some() { pass } else { self.begin(store, cut).await? };
         let Some(mut pass) = pass else { return Ok(None) };
         let read = format!(
             "SELECT id, {CREATED_AT}, coalesce(import, 0), CASE WHEN octet_length(job) <= {ROW_BYTES_MAX} THEN job END
@@ -78,21 +80,21 @@ impl Export {
         );
         let found = pass.connection.transact(&read).await?;
         let fields = serde_json::to_value(NewJob::default()).unwrap_or_default();
-        let mut rows: Rows = (pass.source.clone(), pass.sequence, Vec::new());
+        let mut rows: Rows = (pass.source.clone(), pass.sequence, pass.history, Vec::new());
         for row in &found {
             pass.after = row.try_get(0)?;
             if let Ok(job) = parse(row.try_get(3)?, &fields) {
                 let import = row.try_get::<i64, _>(2)?.cast_unsigned();
-                rows.2.push((pass.after.cast_unsigned(), row.try_get(1)?, import, job));
+                rows.3.push((pass.after.cast_unsigned(), row.try_get(1)?, import, job));
             }
         }
         let encode = || minicbor::to_vec(&rows).expect("encoding to memory cannot fail");
-        let page = (!rows.2.is_empty()).then(|| Page::new(FORMAT, encode()));
+        let page = (!rows.3.is_empty()).then(|| Page::new(FORMAT, encode()));
         Ok((!found.is_empty()).then_some((page, Some(pass))))
     }
 
     /// Returns `None` if the database has no outbox yet.
-    async fn begin(&self, cut: &Cut) -> Result<Option<Pass>, StoreError> {
+    async fn begin(&self, store: &dyn Store, cut: &Cut) -> Result<Option<Pass>, StoreError> {
         const EXISTS: &str = "SELECT FROM pg_class WHERE oid = to_regclass('purlin_outbox')";
         const NAME: &str = "SELECT id FROM purlin_formats WHERE name = 'purlin_outbox'";
         let name = if self.is_in_store { postgres::cut::SNAPSHOT } else { SNAPSHOT };
@@ -108,6 +110,7 @@ impl Export {
         {
             sequence = all.iter().find(|it| it.source == source).map_or(0, |it| it.sequence);
         }
-        Ok(Some(Pass { connection, source, sequence, after: 0 }))
+        let history = store.history().await?;
+        Ok(Some(Pass { connection, source, sequence, history, after: 0 }))
     }
 }

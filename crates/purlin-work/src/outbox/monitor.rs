@@ -10,7 +10,7 @@ use purlin_host::Alarm;
 use purlin_work_engine::{OutboxView, Query, QueryResult};
 use tokio::time::{Instant, sleep};
 
-use crate::Work;
+use crate::{Work, backup::outbox::RETIRED_AFTER_MS};
 
 const CODE: &str = "outbox";
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -18,8 +18,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const FIRST_SIGN_WITHIN: Duration = Duration::from_secs(7);
 /// How long an outbox may lack a reader, so that a restart raises no alarm.
 const UNREAD_AFTER: Duration = Duration::from_secs(30);
-/// An outbox that has had no reader for this long counts as retired.
-const RETIRED_AFTER_MS: u64 = 7 * 24 * 3_600_000;
 
 struct Monitor {
     /// Each outbox, with the time at which this node last saw it change. Unset until the first read.
