@@ -221,7 +221,8 @@ class BackupSummary(TypedDict):
     counts: BackupCounts
     #: An upper bound of the fencing tokens granted before the backup.
     fencing_token: int
-    #: The hexadecimal numbers that identify the founding of the cluster. Empty if it has no Raft group.
+    #: The hexadecimal numbers that identify the founding of the cluster, if it has a Raft group. Those of its
+    #: PostgreSQL databases begin with `db-`.
     history: NotRequired[List[str]]
     #: Whether all Raft groups, embedded stores and PostgreSQL were read at one moment.
     is_cut: NotRequired[bool]

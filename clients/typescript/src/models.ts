@@ -228,7 +228,10 @@ export interface BackupSummary {
   counts: BackupCounts;
   /** An upper bound of the fencing tokens granted before the backup. */
   fencing_token: Int64;
-  /** The hexadecimal numbers that identify the founding of the cluster. Empty if it has no Raft group. */
+  /**
+   * The hexadecimal numbers that identify the founding of the cluster, if it has a Raft group. Those of its
+   * PostgreSQL databases begin with `db-`.
+   */
   history?: Array<string>;
   /** Whether all Raft groups, embedded stores and PostgreSQL were read at one moment. */
   is_cut?: boolean;

@@ -469,9 +469,10 @@ fn overwrite_keeps_the_jobs_that_have_moved_to_the_history() {
     fs::write(sandbox.path("work.toml"), "[jobs.other]\ncommand = [\"true\"]\n").unwrap();
     let cluster = Cluster::start_with(sandbox, 1, &["--work", "work.toml"]);
     let user = &cluster.sandbox;
-    user.wait_for_output("jobs enqueue mail", "");
-    user.expect_exit(0, "backup file");
-    user.expect_exit(0, "jobs cancel 1");
+    user.wait_for_output("jobs queues pause default", "");
+    for line in ["jobs enqueue other", "backup file", "jobs queues resume default"] {
+        user.expect_exit(0, line);
+    }
     wait_until("a job has moved to the history", TIMEOUT, || {
         user.expect_exit(0, "jobs enqueue other --wait");
         let metrics = request(cluster.http_port, "GET", "/metrics", "")?;
@@ -479,5 +480,5 @@ fn overwrite_keeps_the_jobs_that_have_moved_to_the_history() {
         (moved != "0").then_some(())
     });
     user.expect_exit(0, "restore file --overwrite");
-    assert!(user.expect_exit(0, "jobs show 1").contains("cancelled"));
+    assert!(user.expect_exit(0, "jobs show 1").contains("other: completed"));
 }
