@@ -10,6 +10,8 @@ use purlin::{
 use purlin_command::output::count;
 use purlin_server::backup::Backup;
 
+use super::upload::PIPELINES;
+
 const OUTBOX: &str = "_outbox";
 
 /// Returns the selection that `backup` was taken with.
@@ -36,10 +38,33 @@ pub(super) fn narrowed(targets: &Selection, limits: &Selection, contents: &Conte
     narrow
 }
 
-/// Whether [`skipped`] and [`outboxes`] can find anything. They need a further pass over the file.
+/// Whether [`skipped`], [`outboxes`] and [`senders`] can find anything. They need a further pass over the file.
 pub(super) fn needs_check(selection: &Selection) -> bool {
     selection.skip.iter().any(|it| is_named_by_user(it))
         || selection.only.iter().any(|it| it.starts_with("tables/"))
+        || (has_sinks(selection) && !selection.has(PIPELINES))
+}
+
+fn has_sinks(selection: &Selection) -> bool {
+    selection.has("jobs") || selection.may_have("events/")
+}
+
+/// Names the parts that record what was still to be delivered to the selected jobs or events, if they are left out.
+pub(super) fn senders(selection: &Selection, all: &Contents) -> Option<String> {
+    let has_rows = |tally: &Tally| tally.counts.get("row").is_some_and(|it| *it > 0);
+    let senders = all.0.iter().filter(|(part, tally)| {
+        let is_outbox = part.strip_suffix(OUTBOX).is_some_and(|it| it.ends_with(['/', '.']));
+        (*part == PIPELINES || (is_outbox && has_rows(tally)))
+            && !selection.has(part)
+            && !selection.skips(part)
+    });
+    let parts = Vec::from_iter(senders.map(|it| it.0.as_str())).join(",");
+    (has_sinks(selection) && !parts.is_empty()).then(|| {
+        format!(
+            "jobs and events that were on their way at the backup may be missing: to deliver them again, \
+             restore --only {parts} --overwrite into the cluster that has those parts"
+        )
+    })
 }
 
 /// Purlin's own parts are often empty, and a backup then lacks them.
@@ -115,6 +140,17 @@ mod tests {
         let notes = |skip| mistyped(&Selection::parse(None, Some(skip)).unwrap(), &included);
         assert!(notes("tables/secrest")[0].contains("includes tables/secrets"));
         assert_eq!(notes("tables/logs"), [""; 0]);
+    }
+
+    #[test]
+    fn the_senders_are_named_if_only_their_jobs_or_events_are_selected() {
+        let mut all = Contents::default();
+        all.of("tables/_outbox").count("row", 1);
+        all.of("tables/shop._outbox");
+        all.of("pipelines");
+        let note = |only| senders(&Selection::parse(only, None).unwrap(), &all);
+        assert!(note(Some("events/shop")).unwrap().contains("--only pipelines,tables/_outbox "));
+        assert_eq!([note(None), note(Some("keys"))], [None, None]);
     }
 
     #[test]

@@ -83,6 +83,7 @@ pub(crate) async fn restore(
         state: begun.state,
         report: RestoreReport::default(),
         failed: BTreeMap::new(),
+        last_pages: BTreeMap::new(),
     };
     let merged = Box::pin(plan.run(&mut upload, args, output)).await;
     federation::note_added(&exports, &federation::exports(&node, &plan.backup).await, output);
@@ -172,6 +173,7 @@ impl Plan {
             let all = input.verify(&Edit::default(), |it| progress.inc(it)).map_err(unusable)?;
             check_selected(omitted::skipped(&selection, &all), &all, &path)?;
             notes = omitted::outboxes(&selection, &all.contents);
+            notes.extend(omitted::senders(&selection, &all.contents));
         }
         let mut edit = Edit { selection, new_name, pending: Selection::default() };
         edit.selection
@@ -272,6 +274,7 @@ impl Plan {
             let has_failed =
                 |part: &str| upload.failed.contains_key(part) || refused.contains(part);
             differences = compare(upload.node, backup, state, has_failed, output).await?;
+            upload.confirm(output).await?;
         }
         upload.failed.extend(differences.failed);
         finish(upload, &backup.programs, &self.targets).await.map(|()| differences.merged)

@@ -6,6 +6,7 @@ use std::{
     io::{self, IsTerminal as _, Write},
     os::unix::fs::FileTypeExt as _,
     path::{Path, PathBuf},
+    sync::OnceLock,
 };
 
 use purlin::{
@@ -100,8 +101,17 @@ async fn take(
         );
         let sink = Sink(target.map_err(failed)?, 0);
         let progress = progress_bar("{spinner} backing up  {bytes}  {elapsed}", output);
-        let (node, body) =
-            on_node_with_all_data(client, async |node| begin(node, &selection).await).await?;
+        let refusal = OnceLock::new();
+        let (node, body) = on_node_with_all_data(client, async |node| {
+            let begun = begin(node, &selection).await;
+            begun.inspect_err(|it| _ = refusal.set(it.text().unwrap_or_default().to_owned()))
+        })
+        .await?;
+        if let Some(why) = refusal.get() {
+            output.note(&format!(
+                "another member takes the backup, so it lacks any embedded jobs and tables of the first ({why})"
+            ));
+        }
         let may_repeat = !is_pipe && attempt < ATTEMPTS_MAX;
         let saved =
             save(&node, body, (sink, &args.file), (passphrase.as_ref(), may_repeat), |it| {

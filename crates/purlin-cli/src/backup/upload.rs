@@ -34,6 +34,8 @@ pub(super) struct Upload<'a> {
     pub(super) report: RestoreReport,
     /// The parts that lack a page, each with the reason.
     pub(super) failed: BTreeMap<String, String>,
+    /// The last page of each part of the jobs in PostgreSQL.
+    pub(super) last_pages: BTreeMap<BTreeSet<String>, BackupPage>,
 }
 
 impl Upload<'_> {
@@ -124,6 +126,9 @@ impl Upload<'_> {
                 page.batch = batch.into();
             }
             let bytes = page.batch.len() as u64;
+            if page.capability == "work" {
+                self.last_pages.insert(page.parts.clone(), page.clone());
+            }
             if number > done || !is_resumed {
                 self.send_page(page, output).await?;
             }
@@ -135,6 +140,14 @@ impl Upload<'_> {
                 self.record().await?;
                 recorded_at = Instant::now();
             }
+        }
+        Ok(())
+    }
+
+    /// Repeats the last pages of the parts that cannot be compared. The node refuses them if their store has failed over since.
+    pub(super) async fn confirm(&mut self, output: &mut Output) -> Result<(), Failure> {
+        for page in std::mem::take(&mut self.last_pages).into_values() {
+            self.send_page(page, output).await?;
         }
         Ok(())
     }

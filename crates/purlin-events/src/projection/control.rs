@@ -91,7 +91,6 @@ impl Control {
     }
 
     /// Builds a successor of the generation `number`, unless it has one.
-    #[cfg(any(feature = "postgres", feature = "tables"))]
     pub(super) fn replace(&mut self, number: u64, version: u32) {
         if self.building.or(self.live).is_some_and(|newest| newest.number == number) {
             self.build(Some(version));
