@@ -4,6 +4,7 @@
 //! So every statement runs in a transaction, every setting is local to it, and no prepared
 //! statement has a name. `LISTEN` is used only without a pooler.
 
+mod loss;
 mod snapshot;
 mod timeline;
 mod url;
@@ -120,8 +121,30 @@ impl Database {
         if target.must_be_writable && connection.is_true(IS_READ_ONLY).await? {
             return Err(StoreError::Unavailable(format!("{self:?} is read-only")));
         }
+        self.check_loss(&mut connection).await?;
         connection.1.clone_from(&self.snapshot);
         Ok(connection)
+    }
+
+    async fn check_loss(&self, connection: &mut Connection) -> Result<(), StoreError> {
+        let check = self.url.lock().loss_check().filter(|_| !self.is_pinned());
+        let Some(check) = check else { return Ok(()) };
+        Box::pin(check.run(connection)).await
+    }
+
+    /// As [`Connection::install`], for the table of [`DatabaseUrl::refusing_loss`].
+    #[purlin_macros::compiled_once]
+    pub async fn install(
+        &self,
+        connection: &mut Connection,
+        table: &str,
+        schema: &'static str,
+        format: u8,
+    ) -> Result<String, StoreError> {
+        // The tables may have been dropped since the connection was opened.
+        self.check_loss(connection).await?;
+        let id = connection.install(table, schema, format).await?;
+        self.check_loss(connection).await.map(|()| id)
     }
 
     /// Calls `notify` with the number in each notification on `channel`, and with `None` whenever a

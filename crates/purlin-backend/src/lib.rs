@@ -14,12 +14,12 @@
 mod choice;
 #[cfg(feature = "replicated")]
 mod client;
-mod continuity;
 #[cfg(feature = "postgres")]
 #[doc(hidden)]
 pub mod database;
 mod deferred;
 mod error;
+mod failover;
 mod first_use;
 #[cfg(feature = "replicated")]
 mod group;
@@ -33,9 +33,9 @@ pub use self::client::confirm_index;
 pub use self::database::{DatabaseUrl, postgres_options};
 pub use self::{
     choice::{StoreKind, StoreSpec, scrub_every},
-    continuity::Continuity,
     deferred::{Deferred, wait_after},
     error::{BATCH_BYTES_MAX, StoreError},
+    failover::FailoverCheck,
     first_use::FirstUse,
     record::{Founders, Record},
 };

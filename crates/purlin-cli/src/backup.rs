@@ -29,12 +29,14 @@ use purlin_command::{
     members::Members,
 };
 use purlin_server::{backup::Backup, endpoints::TakeBackup};
+use tokio::time::{Instant, sleep};
 
 pub(crate) use self::{restore::restore, save::backup};
 use crate::args::PartArgs;
 
 /// How long a node may take for its cut, and for each page.
 const ANSWER_WITHIN: Duration = Duration::from_secs(150);
+const RATE_PAUSE: Duration = Duration::from_millis(200);
 
 impl PartArgs {
     fn selection(&self) -> Result<Selection, Failure> {
@@ -77,8 +79,25 @@ async fn download(
         let [only, skip] = selection.lists();
         TakeBackup::new().only(only).skip(skip).partial(true).restore(restore)
     });
-    let request = Request::to(endpoint, ()).timeout(ANSWER_WITHIN);
-    node.api()?.download(request).await.map_err(|error| node.failure(error))
+    within_rate(|| async {
+        let request = Request::to(endpoint.clone(), ()).timeout(ANSWER_WITHIN);
+        node.api()?.download(request).await.map_err(|error| node.failure(error))
+    })
+    .await
+}
+
+/// Repeats `call` while the token exceeds its rate, because a restore that stops leaves its parts closed.
+async fn within_rate<T, F: Future<Output = Result<T, Failure>>>(
+    call: impl Fn() -> F,
+) -> Result<T, Failure> {
+    let deadline = Instant::now() + ANSWER_WITHIN;
+    loop {
+        match call().await {
+            Err(failure) if failure.word() == "rate_limited" && Instant::now() < deadline => {}
+            result => return result,
+        }
+        sleep(RATE_PAUSE).await;
+    }
 }
 
 fn read_passphrase(path: Option<&Path>) -> Result<Option<Secret>, Failure> {

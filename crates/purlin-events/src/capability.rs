@@ -120,11 +120,11 @@ impl Capability for EventsCapability {
     }
 
     fn check(settings: &Settings, (): &()) -> Vec<Problem> {
-        database(settings).err().into_iter().collect()
+        database(settings, None).err().into_iter().collect()
     }
 
     fn prepare(&mut self, host: &Host, (): &()) -> Result<(), BoxError> {
-        database(&host.settings()).map_err(ConfigError::from)?;
+        database(&host.settings(), None).map_err(ConfigError::from)?;
         Ok(Record::read(host, &STORE, kind(&host.settings()))
             .map(drop)
             .map_err(ConfigError::from)?)
@@ -135,7 +135,7 @@ impl Capability for EventsCapability {
         let settings = host.settings();
         let (kind, manager) = (kind(&settings), GroupManager::new(host, STORE));
         let recoveries = manager.as_ref().map(GroupManager::last_recovery).unwrap_or_default();
-        let source = match database(&settings).map_err(ConfigError::from)? {
+        let source = match database(&settings, Some(host)).map_err(ConfigError::from)? {
             Some(database) => database,
             None => manager.map_or(Source::Missing, |it| Source::Replicated(Arc::new(it))),
         };
@@ -165,7 +165,7 @@ impl Capability for EventsCapability {
             scopes_max: settings.count("events.scopes_max"),
             scopes: Mutex::default(),
             runtime: Arc::new(runtime),
-            continuity: purlin_backend::Continuity::default(),
+            failovers: purlin_backend::FailoverCheck::default(),
         }));
         if let Source::Replicated(manager) = &store.0.source {
             manager.raise_after_recovery::<OnDisk<EventMachine>>(|at_us| {
@@ -195,18 +195,22 @@ fn kind(settings: &Settings) -> StoreKind {
     if settings.is_set(URL) { StoreKind::Postgres } else { StoreKind::Replicated }
 }
 
+/// Without `host`, this only checks the settings.
 #[cfg(feature = "postgres")]
-fn database(settings: &Settings) -> Result<Option<Source>, Problem> {
-    let Some(url) = purlin_backend::DatabaseUrl::from_settings(settings, URL)? else {
+fn database(settings: &Settings, host: Option<&Host>) -> Result<Option<Source>, Problem> {
+    let Some(mut url) = purlin_backend::DatabaseUrl::from_settings(settings, URL)? else {
         return Ok(None);
     };
+    if let Some(host) = host {
+        url = url.refusing_loss(host, &STORE, "events", crate::postgres::TABLE);
+    }
     let pool = crate::postgres::Pool::new(url, settings.count("events.postgres_connections"));
     Ok(Some(Source::Postgres(Arc::new(pool.map_err(|error| settings.problem(URL, error))?))))
 }
 
 /// The node refuses the key without the feature.
 #[cfg(not(feature = "postgres"))]
-fn database(_: &Settings) -> Result<Option<Source>, Problem> {
+fn database(_: &Settings, _: Option<&Host>) -> Result<Option<Source>, Problem> {
     Ok(None)
 }
 

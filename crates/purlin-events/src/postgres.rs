@@ -34,6 +34,7 @@ use crate::{
 };
 
 const FORMAT: u8 = 1;
+pub(crate) const TABLE: &str = "purlin_events";
 const SCHEMA: &str = include_str!("postgres/schema.sql");
 /// The name of the database's snapshot in a cut. No Raft group has this name.
 pub(crate) const SNAPSHOT: &str = "purlin.events (PostgreSQL)";
@@ -117,10 +118,11 @@ impl Postgres {
         Box::pin(async move {
             let answer = request().await.map_err(Into::into);
             let may_be_lost = matches!(answer, Err(EventError::Store(StoreError::Unusable(_))));
-            if may_be_lost && Box::pin(self.recreate()).await == Ok(true) {
-                return request().await.map_err(Into::into);
+            match if may_be_lost { Box::pin(self.recreate()).await } else { Ok(false) } {
+                Ok(true) => request().await.map_err(Into::into),
+                Err(error @ StoreError::Unavailable(_)) => Err(error.into()),
+                _ => answer,
             }
-            answer
         })
     }
 

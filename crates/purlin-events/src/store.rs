@@ -33,7 +33,7 @@ pub(crate) struct Inner {
     pub(crate) scopes_max: usize,
     pub(crate) scopes: Mutex<BTreeMap<String, Scope>>,
     pub(crate) runtime: Arc<Runtime>,
-    pub(crate) continuity: purlin_backend::Continuity,
+    pub(crate) failovers: purlin_backend::FailoverCheck,
 }
 
 /// Where the scopes are stored.

@@ -21,6 +21,8 @@ pub struct Edit {
     pub new_name: Option<String>,
     /// The parts that remain to be restored, by their new names.
     pub pending: Selection,
+    /// Whether the jobs in the history are listed with the other jobs.
+    pub lists_history: bool,
 }
 
 impl Edit {
@@ -45,9 +47,12 @@ pub struct Tally {
     pub digest: (u64, u64),
     /// The items that the part names and that other backups have, each with its owner.
     pub elsewhere: Vec<(String, String)>,
-    /// The hash of each listed item, and whether a restored cluster must have it.
-    listed: Vec<(u64, bool)>,
+    listed: Listed,
+    details: Listed,
 }
+
+/// The hash of each item, and whether a restored cluster must have it.
+type Listed = Vec<(u64, bool)>;
 
 impl Contents {
     /// Returns the tally of the part `name`, and adds the part if it is new.
@@ -56,12 +61,13 @@ impl Contents {
     }
 
     pub fn add(&mut self, other: Self) {
-        for (name, Tally { counts, digest, elsewhere, listed }) in other.0 {
+        for (name, Tally { counts, digest, elsewhere, listed, details }) in other.0 {
             let own = self.0.entry(name).or_default();
             counts.into_iter().for_each(|(noun, count)| own.count(noun, count));
             own.digest = (own.digest.0 + digest.0, own.digest.1.wrapping_add(digest.1));
             own.elsewhere.extend(elsewhere);
             own.listed.extend(listed);
+            own.details.extend(details);
         }
     }
 }
@@ -81,12 +87,26 @@ impl Tally {
         self.listed.push((hash(item), is_required));
     }
 
+    /// As [`Tally::list`], for an item of which a part that had data before may keep its own version.
+    pub fn list_detail(&mut self, item: impl Hash, is_required: bool) {
+        self.details.push((hash(item), is_required));
+    }
+
     /// Counts the required items that `restored` lacks, or has with another value.
     pub fn missing_from(&self, restored: &mut Self) -> u64 {
-        restored.listed.sort_unstable();
-        let lacks = |hash: &u64| restored.listed.binary_search_by_key(hash, |it| it.0).is_err();
-        self.listed.iter().filter(|(hash, is_required)| *is_required && lacks(hash)).count() as u64
+        count_missing(&self.listed, &mut restored.listed)
     }
+
+    /// As [`Tally::missing_from`], for the items of [`Tally::list_detail`].
+    pub fn details_missing_from(&self, restored: &mut Self) -> u64 {
+        count_missing(&self.details, &mut restored.details)
+    }
+}
+
+fn count_missing(saved: &Listed, restored: &mut Listed) -> u64 {
+    restored.sort_unstable();
+    let lacks = |hash: &u64| restored.binary_search_by_key(hash, |it| it.0).is_err();
+    saved.iter().filter(|(hash, is_required)| *is_required && lacks(hash)).count() as u64
 }
 
 fn hash(item: impl Hash) -> u64 {

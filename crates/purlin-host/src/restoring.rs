@@ -129,6 +129,11 @@ impl Record {
         Some(record)
     }
 
+    /// Lets the store of `part` begin empty on the nodes that have found it lost.
+    pub fn accept_loss(&mut self, part: &str, now_us: u64) {
+        self.restored_at.insert(loss_key(part), now_us);
+    }
+
     /// Whether the background work of `part` must wait.
     fn holds(&self, part: &str) -> bool {
         !self.id.is_empty() && self.held.as_ref().unwrap_or(&self.pending).has(part)
@@ -138,7 +143,7 @@ impl Record {
     pub fn explain(&self) -> String {
         let advice = match self.is_paused {
             true => {
-                "has paused jobs, subscriptions and pipelines: start them with `purlin restore --resume`"
+                "has paused jobs, subscriptions and pipelines: start them with `purlin restore --resume`, or restore more with --paused"
             }
             false => {
                 "has not ended: wait for `purlin restore`, repeat it if it has stopped, or run `purlin restore --abandon`"
@@ -146,6 +151,10 @@ impl Record {
         };
         format!("the restore of {} {advice}", self.description)
     }
+}
+
+fn loss_key(part: &str) -> String {
+    format!("{part}/lost")
 }
 
 /// One node's copy of the record. Cheap to clone.
@@ -156,6 +165,8 @@ pub struct Restoring(Arc<Inner>);
 struct Inner {
     is_unfinished: AtomicBool,
     record: watch::Sender<Record>,
+    /// The parts whose store this node has found empty, each with the time of the last loss that was accepted before.
+    lost: parking_lot::Mutex<BTreeMap<&'static str, Option<u64>>>,
     /// Held while the file is written.
     #[cfg(feature = "cluster")]
     saving: tokio::sync::Mutex<()>,
@@ -166,6 +177,7 @@ impl Default for Inner {
         Self {
             is_unfinished: AtomicBool::new(false),
             record: watch::Sender::new(Record::default()),
+            lost: parking_lot::Mutex::default(),
             #[cfg(feature = "cluster")]
             saving: tokio::sync::Mutex::default(),
         }
@@ -189,6 +201,33 @@ impl Restoring {
     #[must_use]
     pub fn restored_at(&self, kind: &str) -> Option<u64> {
         self.0.record.borrow().restored_at.get(kind).copied()
+    }
+
+    /// Whether the parts of `kind` had data before the unfinished restore.
+    #[must_use]
+    pub fn is_merged(&self, kind: &str) -> bool {
+        self.0.record.borrow().merged.iter().any(|it| it == kind)
+    }
+
+    /// Notes that the store of `part` has lost all its data. Returns whether it may begin empty, because a restore
+    /// is filling it or the operator has accepted the loss.
+    #[must_use]
+    pub fn report_loss(&self, part: &'static str) -> bool {
+        let accepted_at = self.restored_at(&loss_key(part));
+        let is_filled = |it: Record| !it.is_paused && it.pending.may_have(part);
+        *self.0.lost.lock().entry(part).or_insert(accepted_at) != accepted_at
+            || self.unfinished().is_some_and(is_filled)
+    }
+
+    /// Notes that the store of `part` exists.
+    pub fn clear_loss(&self, part: &str) {
+        self.0.lost.lock().remove(part);
+    }
+
+    /// Lists the parts whose store was lost when this node last connected to it.
+    #[must_use]
+    pub fn lost(&self) -> Vec<&'static str> {
+        self.0.lost.lock().keys().copied().collect()
     }
 
     /// Explains why the caller must not use a store. `is_closed` gets the parts that are being restored.
@@ -252,6 +291,16 @@ mod tests {
         let text = "1\nversion 5\npages 3\nbegan 4\nholds yes\nid 7f\ndescription the backup of a\nonly events\n\
                     only tables/a\nskip events/b\nselected events\nmerged keys\nheld jobs\nimporter n2\nrestored jobs 9\n";
         assert_eq!((record().encode().as_str(), Record::decode(text)), (text, Some(record())));
+    }
+
+    #[test]
+    fn an_accepted_loss_does_not_cover_the_next_one() {
+        let restoring = Restoring::default();
+        assert!(!restoring.report_loss("jobs"));
+        restoring.0.record.send_modify(|it| it.accept_loss("jobs", 5));
+        assert!(restoring.report_loss("jobs") && !restoring.report_loss("events"));
+        restoring.clear_loss("jobs");
+        assert!(!restoring.report_loss("jobs"));
     }
 
     #[tokio::test]

@@ -66,6 +66,19 @@ impl Selection {
         self.skip.iter().any(|it| matches(it, name))
     }
 
+    /// Returns a selection that has at least the parts of both.
+    #[must_use]
+    pub fn widened(mut self, other: &Self) -> Self {
+        self.skip.retain(|it| other.skips(it) || !other.may_have(it));
+        if self.only.is_empty() || other.only.is_empty() {
+            self.only.clear();
+        } else {
+            self.only.retain(|it| !other.only.contains(it));
+            self.only.extend_from_slice(&other.only);
+        }
+        self
+    }
+
     /// Returns the arguments for [`Selection::parse`].
     #[must_use]
     pub fn lists(&self) -> [Option<String>; 2] {
@@ -103,6 +116,18 @@ mod tests {
         assert!(matches("events", "events/shop") && matches("events/shop", "events/shop"));
         assert!(!matches("events/shop", "events/shop2") && !matches("event", "events/shop"));
         assert!(matches("tables/billing.*", "tables/billing.invoices"));
+    }
+
+    #[test]
+    fn a_widened_selection_has_the_parts_of_both() {
+        let parse = |only, skip| Selection::parse(only, skip).unwrap();
+        let first = parse(None, Some("events,jobs"));
+        assert_eq!(
+            first.widened(&parse(Some("events/a"), None)).to_string(),
+            "all parts except jobs"
+        );
+        let both = parse(Some("tables"), None).widened(&parse(Some("jobs"), None));
+        assert_eq!(both.to_string(), "tables, jobs");
     }
 
     #[test]

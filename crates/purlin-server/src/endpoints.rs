@@ -58,7 +58,7 @@ endpoints! {
         },
         response: 200 Data<Binary>,
         errors: [&[
-            (409, "`partial_node`: this node stores only part of the data; or `restore_unfinished`"),
+            (409, "`partial_node`: this node stores only part of the data; `embedded_stores`: it also has data that no other node has; or `restore_unfinished`"),
             (422, "A part does not exist"),
             (503, "The group `main` has no majority, or the leaders keep changing"),
         ]],
@@ -79,6 +79,8 @@ endpoints! {
             only: String,
             /// The parts that are not restored
             skip: String,
+            /// Lets this restore follow a paused one, whose background work then keeps waiting
+            paused: bool,
         },
         body: Json<RestoreRequest>,
         response: 200 Json<RestoreReport> = "This node is ready for the records",

@@ -88,7 +88,7 @@ pub use self::{
 pub use self::{
     capability::{
         markers::{CHECKPOINTS, MARKERS},
-        parts::{check_new_name, read_page as read_backup_page},
+        parts::{check_new_name, read_page as read_backup_page, take_job_history},
         tail::Tail,
     },
     column_types::ColumnType,

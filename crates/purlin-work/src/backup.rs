@@ -10,6 +10,7 @@ use purlin_host::{
 };
 use purlin_work_engine::{JobState, Query, QueryResult, jobs_in_backup};
 
+pub use crate::history::backup::page_of_rows;
 use crate::{
     Work, WorkError,
     history::backup::{self as history, HistoryPart},
@@ -36,11 +37,23 @@ pub async fn query_at(cut: &Cut, query: &Query) -> Result<QueryResult, WorkError
 /// Lists the jobs of a page of [`Query::Backup`]. One that has ended may expire or move at any time.
 pub fn list_jobs(page: &[u8], tally: &mut Tally) {
     for job in jobs_in_backup(page).unwrap_or_default() {
-        tally.list(
-            (job.id, &job.kind, job.created_at, job.args.as_str()),
-            !JobState::is_ended(job.state),
-        );
+        let is_required = !JobState::is_ended(job.state);
+        tally.list((job.id, &job.kind, job.created_at), is_required);
+        tally.list_detail((job.id, job.args.as_str()), is_required);
     }
+}
+
+/// Lists the jobs of a page of the history, which a store may have in place of the unfinished jobs of a backup.
+pub fn list_history(page: &Page, tally: &mut Tally) {
+    history::decode(page).iter().flatten().for_each(|page| list_jobs(page, tally));
+}
+
+/// Whether the rows of a history in tables must be restored as [a page of jobs](page_of_rows). Otherwise they can be
+/// copied as they are.
+#[must_use]
+pub fn takes_history_rows(work: &Work) -> bool {
+    work.inner.history.is_some()
+        && (work.store().name() == "postgres" || work.inner.restoring.is_merged(PART))
 }
 
 /// Reads a page of the history or the outbox in PostgreSQL. See [`ReadPage`](purlin_host::contents::ReadPage).
@@ -50,6 +63,9 @@ pub fn read_page(page: Page, edit: &Edit, contents: &mut Contents) -> Result<Opt
         (_, Some((.., rows))) => (outbox::PART, "outbox row", rows.len()),
         _ => return Err(page),
     };
+    if edit.lists_history {
+        list_history(&page, contents.of(PART));
+    }
     Ok(edit.target(part).map(|part| {
         contents.of(&part).count(noun, count as u64);
         page
@@ -59,8 +75,7 @@ pub fn read_page(page: Page, edit: &Edit, contents: &mut Contents) -> Result<Opt
 /// The jobs that are in tables of PostgreSQL. Those of the engine are records, which the server copies.
 pub(crate) struct JobPart {
     pub(crate) work: Work,
-    pub(crate) continuity: purlin_backend::Continuity,
-    /// Set if the history is in PostgreSQL.
+    pub(crate) failovers: purlin_backend::FailoverCheck,
     pub(crate) history: Option<HistoryPart>,
     #[cfg(feature = "postgres")]
     pub(crate) outbox: Option<crate::outbox::Export>,
@@ -80,7 +95,8 @@ impl BackupPart for JobPart {
     }
 
     fn export_from<'a>(&'a self, source: &'a Source) -> Option<Pages<'a>> {
-        let history = stream::iter(self.history.as_ref().map(|it| it.pages(source))).flatten();
+        let history = self.history.as_ref().filter(|_| self.work.store().name() == "postgres");
+        let history = stream::iter(history.map(|it| it.pages(source))).flatten();
         #[cfg(feature = "postgres")]
         if let Some(outbox) = &self.outbox {
             return Some(Box::pin(outbox.pages(&**self.work.store(), source).chain(history)));
@@ -97,13 +113,14 @@ impl BackupPart for JobPart {
             if store.name() == "postgres" {
                 let history = store.history().await.map_err(outbox::unavailable)?;
                 let part = if rows.is_some() { outbox::PART } else { history::PART };
-                self.continuity.check(host, part, history.unwrap_or(0))?;
+                self.failovers.check(host, part, history.unwrap_or(0))?;
             }
             if let Some(rows) = rows {
                 return outbox::restore(store, rows).await;
             }
             let jobs = history::decode(&page).ok_or_else(|| BackupError::unreadable(&page))?;
-            let why = "this history needs a job store in PostgreSQL with work.history: pass --skip jobs/history";
+            let why =
+                "this node has no history of jobs: set work.history, or pass --skip jobs/history";
             let history = self.history.as_ref().ok_or_else(|| BackupError::Refused(why.to_owned()));
             history?.restore(jobs).await
         })

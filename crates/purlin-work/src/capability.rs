@@ -100,7 +100,7 @@ impl Capability for WorkCapability {
     }
 
     fn check(settings: &Settings, _: &WorkSection) -> Vec<Problem> {
-        section::files(settings).err().into_iter().collect()
+        section::files(settings, None).err().into_iter().collect()
     }
 
     fn prepare(&mut self, host: &Host, section: &WorkSection) -> Result<(), BoxError> {
@@ -133,9 +133,8 @@ impl Capability for WorkCapability {
             tasks: Arc::new(FirstUse::new(Handle::current())),
             backup: JobPart {
                 work: work.clone(),
-                continuity: purlin_backend::Continuity::default(),
+                failovers: purlin_backend::FailoverCheck::default(),
                 history: (work.inner.history.clone())
-                    .filter(|_| store.kind == WorkStore::Postgres)
                     .map(|history| HistoryPart { work: work.clone(), history }),
                 #[cfg(feature = "postgres")]
                 outbox: files.outbox_url.clone().and_then(|url| {
@@ -207,7 +206,7 @@ fn load(host: &Host, chosen: WorkStore) -> Result<Loaded, Problem> {
     Ok(Loaded {
         store,
         record: Record::read(host, &STORE, store)?,
-        files: section::files(&settings)?,
+        files: section::files(&settings, Some(host))?,
     })
 }
 

@@ -1,10 +1,20 @@
 //! Restores the kinds of a backup, and compares its pages with the store.
 
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use purlin_work_engine::{
-    Command, JobFilter, JobId, JobView, Query, QueryResult, jobs_in_backup, kinds_in_backup,
+    Command, JobFilter, JobId, JobRef, JobView, Query, QueryResult, RefusalKind, jobs_in_backup,
+    kinds_in_backup,
 };
 
 use crate::{Kind, Work, WorkError, adoption, store::StoreError};
+
+/// The lookups of a restore that run at once.
+pub(crate) const LOOKUPS_MAX: usize = 64;
+
+/// Whether two stores have the same job under one id.
+pub(crate) fn is_same(own: &JobView, saved: &JobView) -> bool {
+    own.created_at == saved.created_at && own.kind == saved.kind
+}
 
 impl Work {
     /// Stores the kinds of a page of [`Query::Backup`] that the store does not know. Call it before
@@ -59,6 +69,41 @@ impl Work {
         }
     }
 
+    /// Lists the unfinished jobs of a backup page that the store lacks, and whose unique key an unfinished job has
+    /// taken since the backup. Each comes with the id of that job.
+    #[doc(hidden)]
+    #[purlin_macros::compiled_once]
+    pub async fn taken_keys(&self, page: &[u8]) -> Result<Vec<(JobId, JobId)>, WorkError> {
+        let taken_at = Command::time_of_page(page).unwrap_or(u64::MAX);
+        let holder = async |saved: JobView| {
+            let Some(key) = saved.unique_key.filter(|_| !saved.state.is_ended()) else {
+                return Ok::<_, WorkError>(None);
+            };
+            let holder = self.find(JobRef::Key { kind: saved.kind, key }).await?;
+            match holder.filter(|it| !it.state.is_ended() && it.created_at > taken_at) {
+                Some(holder) if self.find(saved.id.into()).await?.is_none() => {
+                    Ok(Some((saved.id, holder.id)))
+                }
+                _ => Ok(None),
+            }
+        };
+        let lookups =
+            Vec::from_iter(jobs_in_backup(page).unwrap_or_default().into_iter().map(holder));
+        let found: Vec<_> = stream::iter(lookups).buffered(LOOKUPS_MAX).try_collect().await?;
+        Ok(found.into_iter().flatten().collect())
+    }
+
+    /// Reads a job from the engine or the history, in the caller's task.
+    pub(crate) async fn find(&self, job: JobRef) -> Result<Option<JobView>, StoreError> {
+        match self.store().query(&Query::Job(job)).await? {
+            QueryResult::Job(detail) => Ok(Some(detail.job)),
+            QueryResult::Refused(why) if why.kind != RefusalKind::NotFound => {
+                Err(StoreError::Unavailable(why.message))
+            }
+            _ => Ok(None),
+        }
+    }
+
     /// Returns the ids of the jobs that a page of [`Query::Backup`] has and the store lacks. A job
     /// is also missing if a different job has its id.
     ///
@@ -77,9 +122,7 @@ impl Work {
                 return Err(WorkError::unexpected());
             };
             missing.retain(|saved| {
-                let is_same =
-                    |it: &JobView| it.created_at == saved.created_at && it.kind == saved.kind;
-                !stored.jobs.iter().find(|it| it.id == saved.id).is_some_and(is_same)
+                !stored.jobs.iter().any(|it| it.id == saved.id && is_same(it, saved))
             });
             cursor = stored.next;
         }

@@ -1,16 +1,19 @@
 //! Database URLs. No error or log line contains one.
 
-use std::{env, fmt, fs, path::PathBuf, time::Duration};
+use std::{env, fmt, fs, panic::AssertUnwindSafe, path::PathBuf, sync::Arc, time::Duration};
 
-use purlin_host::config::{Problem, Settings};
+use purlin_host::{
+    Host,
+    config::{Problem, Settings},
+};
 use sqlx::{
     ConnectOptions as _,
     postgres::{PgConnectOptions, PgSslMode},
 };
 use tracing::subscriber::{NoSubscriber, with_default};
 
-use super::TIMEOUT;
-use crate::StoreError;
+use super::{TIMEOUT, loss::LossCheck};
+use crate::{StoreError, StoreSpec};
 
 /// The accepted parameters. sqlx would log any other with its value, such as `Password`.
 const PARAMETERS: &str = "application_name channel_binding connect_timeout dbname host hostaddr \
@@ -22,6 +25,8 @@ const PARAMETERS: &str = "application_name channel_binding connect_timeout dbnam
 pub struct DatabaseUrl {
     text: String,
     file: Option<PathBuf>,
+    /// The wrapper keeps the auto traits that this type was released with.
+    loss_check: Option<Arc<AssertUnwindSafe<LossCheck>>>,
 }
 
 impl DatabaseUrl {
@@ -40,7 +45,7 @@ impl DatabaseUrl {
     /// Wraps `postgres://USER:PASSWORD@HOST:PORT/DATABASE`.
     #[must_use]
     pub fn new(url: impl Into<String>) -> Self {
-        Self { text: url.into(), file: None }
+        Self { text: url.into(), file: None, loss_check: None }
     }
 
     /// Reads the URL from `file` for each new connection, so that a password can be rotated. While
@@ -48,6 +53,24 @@ impl DatabaseUrl {
     #[must_use]
     pub fn reread_from(self, file: impl Into<PathBuf>) -> Self {
         Self { file: Some(file.into()), ..self }
+    }
+
+    /// Refuses connections if the database lacks `table` after this node has seen it. `part` names the store in a backup.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn refusing_loss(
+        self,
+        host: &Host,
+        spec: &StoreSpec,
+        part: &'static str,
+        table: &'static str,
+    ) -> Self {
+        let check = AssertUnwindSafe(LossCheck::new(host, spec, part, table));
+        Self { loss_check: Some(Arc::new(check)), ..self }
+    }
+
+    pub(super) fn loss_check(&self) -> Option<Arc<AssertUnwindSafe<LossCheck>>> {
+        self.loss_check.clone()
     }
 
     /// Checks the URL. Contacts no server.

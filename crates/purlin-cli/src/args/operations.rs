@@ -74,7 +74,7 @@ pub(crate) struct RestoreArgs {
     /// Start the jobs, subscriptions and pipelines that --paused has left waiting
     #[arg(long, conflicts_with_all = ["file", "abandon", "only", "skip", "paused", "check", "overwrite"])]
     pub(crate) resume: bool,
-    /// End an unfinished restore, and open its parts although they may be incomplete
+    /// End an unfinished restore, and open its parts although they may be incomplete. Also accepts an empty database in place of a lost one
     #[arg(long, conflicts_with_all = ["file", "only", "skip", "paused", "check", "overwrite"])]
     pub(crate) abandon: bool,
     /// Decrypt with the passphrase in the first line of this file (/dev/stdin for a pipe)

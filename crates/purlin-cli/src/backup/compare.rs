@@ -11,6 +11,7 @@ use purlin_server::backup::{Backup, BackupReader, RestoreState};
 
 use super::{download, report::is_exact};
 
+const HISTORY: &str = "jobs/history";
 /// The difference of a tenant that only other cells have.
 pub(super) const NO_COPY: &str = "this cell has no copy of it";
 
@@ -50,10 +51,16 @@ pub(super) async fn compare(
         selection.only = parts.iter().map(|it| kind_of(it).to_owned()).collect();
         selection.only.dedup();
     }
-    selection.skip.extend(["jobs/history", "jobs/outbox"].map(str::to_owned));
+    // A store that had jobs keeps its own version of each, which may have ended and moved to the history.
+    let lists_history =
+        state.merged.iter().any(|it| it == "jobs") && parts.iter().any(|it| *it == "jobs");
+    selection.skip.retain(|it| it != HISTORY);
+    selection.skip.extend((!lists_history).then(|| HISTORY.to_owned()));
+    selection.skip.push("jobs/outbox".to_owned());
     let progress = progress_bar("{spinner} comparing  {bytes}  {elapsed}", output);
     let mut body = download(node, Some((&selection, Some(&state.id)))).await?;
-    let mut reader = BackupReader::without_records().with_edit(Edit::default());
+    let mut reader =
+        BackupReader::without_records().with_edit(Edit { lists_history, ..Edit::default() });
     while let Some(chunk) = body.chunk().await.map_err(|error| node.failure(error))? {
         progress.inc(chunk.len() as u64);
         reader.push(&chunk).map_err(Failure::not_done)?;
@@ -79,8 +86,8 @@ fn differences(
     for &part in parts {
         let (saved, kind) = (&backup.contents.0[part], kind_of(part));
         // Other cells can change the flags as soon as the exports are restored.
-        let is_merged = merged.iter().any(|it| it == kind)
-            || (kind == "flags" && backup.summary.cell.is_some());
+        let is_shared = kind == "cells" || (kind == "flags" && backup.summary.cell.is_some());
+        let is_merged = merged.iter().any(|it| it == kind) || (kind == "flags" && is_shared);
         if part.contains('/') && kind != "cells" && !is_exact(backup, part) {
             continue;
         }
@@ -95,17 +102,18 @@ fn differences(
             continue;
         };
         let ((expected, _), (count, _)) = (saved.digest, own.digest);
-        let (text, may_differ) = match saved.missing_from(own) {
-            0 if saved.digest == own.digest => continue,
-            0 if expected == count => {
+        let (text, may_differ) = match (saved.missing_from(own), saved.details_missing_from(own)) {
+            (0, 0) if saved.digest == own.digest => continue,
+            (0, 0) if expected == count => {
                 (format!("its {count} items have another digest than the backup's"), is_merged)
             }
-            0 => (format!("it has {count} items, and the backup has {expected}"), is_merged),
-            // The audit history of flags has a bound, which two histories together can exceed. The cluster's own job may
-            // have ended, and moved to the history.
-            missing => (
+            (0, 0) => (format!("it has {count} items, and the backup has {expected}"), is_merged),
+            // Each flag that the restore has changed has a longer history.
+            (0, _) if kind == "flags" && is_merged => continue,
+            (0, changed) => (format!("{changed} of the backup's items have changed"), is_merged),
+            (missing, _) => (
                 format!("{missing} of the backup's items are missing or have another value"),
-                kind == "cells" || (is_merged && matches!(kind, "flags" | "jobs")),
+                is_shared,
             ),
         };
         if may_differ { &mut found.merged } else { &mut found.failed }.insert(part.clone(), text);

@@ -27,6 +27,7 @@ use super::{
     input::Input,
     is_unknown_parameter, omitted, on_node_with_all_data, read_passphrase, report,
     upload::{PIPELINES, Upload},
+    within_rate,
 };
 use crate::args::RestoreArgs;
 
@@ -175,7 +176,7 @@ impl Plan {
             notes = omitted::outboxes(&selection, &all.contents);
             notes.extend(omitted::senders(&selection, &all.contents));
         }
-        let mut edit = Edit { selection, new_name, pending: Selection::default() };
+        let mut edit = Edit { selection, new_name, ..Edit::default() };
         edit.selection
             .skip
             .extend((args.skip_programs || args.paused).then(|| PROGRAMS.to_owned()));
@@ -221,8 +222,8 @@ impl Plan {
         let request =
             RestoreRequest { summary: self.backup.summary.clone(), overwrite: args.overwrite };
         let [only, skip] = self.targets.lists();
-        let recorded = BeginRestore::new().id(self.id()).only(only).skip(skip);
-        match node.call_within(recorded, &request, STEP_WITHIN).await {
+        let recorded = BeginRestore::new().id(self.id()).only(only).skip(skip).paused(args.paused);
+        match within_rate(|| node.call_within(recorded.clone(), &request, STEP_WITHIN)).await {
             Err(failure) if is_unknown_parameter(&failure) && args.paused => {
                 Err(Failure::NotDone("--paused needs a node of release 0.1.3 or later".to_owned()))
             }
@@ -274,7 +275,7 @@ impl Plan {
             let has_failed =
                 |part: &str| upload.failed.contains_key(part) || refused.contains(part);
             differences = compare(upload.node, backup, state, has_failed, output).await?;
-            upload.confirm(output).await?;
+            upload.repeat_last_pages(output).await?;
         }
         upload.failed.extend(differences.failed);
         finish(upload, &backup.programs, &self.targets).await.map(|()| differences.merged)
@@ -352,7 +353,8 @@ async fn finish(upload: &mut Upload<'_>, programs: &[Bytes], targets: &Selection
         upload.state.iter_mut().for_each(|it| it.is_paused = true);
         return upload.record().await;
     } else if let Some(state) = &upload.state {
-        upload.node.call_within(EndRestore::new().id(&state.id), (), STEP_WITHIN).await?;
+        let end = || upload.node.call_within(EndRestore::new().id(&state.id), (), STEP_WITHIN);
+        within_rate(end).await?;
     }
     upload.state = None;
     Ok(())

@@ -13,7 +13,7 @@ use purlin_server::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{is_unknown_parameter, report::names};
+use super::{is_unknown_parameter, report::names, within_rate};
 
 /// How long a node may take to write one batch.
 const BATCH_WITHIN: Duration = Duration::from_secs(300);
@@ -44,10 +44,10 @@ impl Upload<'_> {
         batch: Bytes,
         replace: Option<&str>,
     ) -> Result<(), Failure> {
-        let report = self
-            .node
-            .call_within(self.endpoint.clone().replace(replace), batch, BATCH_WITHIN)
-            .await?;
+        let endpoint = self.endpoint.clone().replace(replace);
+        let report =
+            within_rate(|| self.node.call_within(endpoint.clone(), batch.clone(), BATCH_WITHIN))
+                .await?;
         self.report.expired += report.expired;
         self.report.failed.extend(report.failed);
         Ok(())
@@ -145,7 +145,7 @@ impl Upload<'_> {
     }
 
     /// Repeats the last pages of the parts that cannot be compared. The node refuses them if their store has failed over since.
-    pub(super) async fn confirm(&mut self, output: &mut Output) -> Result<(), Failure> {
+    pub(super) async fn repeat_last_pages(&mut self, output: &mut Output) -> Result<(), Failure> {
         for page in std::mem::take(&mut self.last_pages).into_values() {
             self.send_page(page, output).await?;
         }
@@ -162,7 +162,8 @@ impl Upload<'_> {
         }
         let (mut reason, mut tries) = (parts.iter().find_map(|it| self.failed.get(it)).cloned(), 1);
         while reason.is_none() {
-            match self.node.call_within(self.endpoint.clone(), batch.clone(), BATCH_WITHIN).await {
+            let send = || self.node.call_within(self.endpoint.clone(), batch.clone(), BATCH_WITHIN);
+            match within_rate(send).await {
                 Ok(report) if report.failed.is_empty() => return Ok(()),
                 Ok(report) => reason = report.failed.into_values().next(),
                 Err(failure) if !is_part_failure(&failure) => return Err(failure),
@@ -194,7 +195,9 @@ impl Upload<'_> {
     /// Stores the state in the cluster.
     pub(super) async fn record(&self) -> Result<(), Failure> {
         let Some(state) = &self.state else { return Ok(()) };
-        self.node.call_within(RecordRestore::new(), state, BATCH_WITHIN).await.map(drop)
+        within_rate(|| self.node.call_within(RecordRestore::new(), state, BATCH_WITHIN))
+            .await
+            .map(drop)
     }
 }
 

@@ -131,6 +131,32 @@ fn the_jobs_of_a_stored_backup_are_restored() {
     assert!(user.expect_exit(0, "jobs show hello:later --output json").contains("1.10"));
 }
 
+pub(crate) fn with_small_memory() -> Sandbox {
+    let mut sandbox = Sandbox::new();
+    sandbox.env.push(("PURLIN_WORK__ENDED_IN_MEMORY", "10".to_owned()));
+    sandbox
+}
+
+pub(crate) fn wait_for_move(cluster: &Cluster) {
+    wait_until("a job has moved to the history", TIMEOUT, || {
+        let metrics = request(cluster.http_port, "GET", "/metrics", "")?;
+        let moved = metrics.lines().find_map(|it| it.strip_prefix("purlin_work_moved_total "))?;
+        (moved != "0").then_some(())
+    });
+}
+
+/// Starts a node that has completed 20 jobs of `kind`. The unique key of each is its id.
+pub(crate) fn with_history(kind: &str) -> Cluster {
+    let sandbox = with_small_memory();
+    fs::write(sandbox.path("work.toml"), format!("[jobs.{kind}]\ncommand = [\"true\"]\n")).unwrap();
+    let cluster = Cluster::start_with(sandbox, 1, &["--work", "work.toml"]);
+    for id in 1..=20 {
+        cluster.sandbox.wait_for_output(&format!("jobs enqueue {kind} --unique {id} --wait"), "");
+    }
+    wait_for_move(&cluster);
+    cluster
+}
+
 /// The retention of the new nodes must not hide the history.
 #[test]
 fn a_restored_store_knows_its_history_its_unique_keys_and_its_recent_requests() {
@@ -145,11 +171,7 @@ fn a_restored_store_knows_its_history_its_unique_keys_and_its_recent_requests() 
     for number in 0..30 {
         old.sandbox.wait_for_output(&format!("jobs enqueue charge --unique {number} --wait"), "");
     }
-    wait_until("a job has moved to the history", TIMEOUT, || {
-        let metrics = request(old.http_port, "GET", "/metrics", "")?;
-        let moved = metrics.lines().find_map(|it| it.strip_prefix("purlin_work_moved_total "))?;
-        (moved != "0").then_some(())
-    });
+    wait_for_move(&old);
     let repeated = old.sandbox.expect_exit(0, "jobs enqueue charge --idempotency-key k");
     let (new, file) = (start(3, &[]), old.sandbox.path("backup"));
     old.sandbox.expect_exit(0, &format!("backup {}", file.display()));
@@ -354,6 +376,16 @@ fn a_paused_restore_serves_clients_until_it_is_resumed() {
 }
 
 #[test]
+fn a_paused_restore_can_have_several_steps() {
+    let new = with_backup_of(&with_data(), "");
+    let user = &new.sandbox;
+    user.expect_exit(0, "restore file --only tables --paused");
+    assert!(user.expect_exit(1, "restore file --only jobs").contains("restore more with --paused"));
+    user.expect_exit(0, "restore file --only jobs --paused");
+    assert!(user.expect_exit(0, "restore --resume").ends_with("work of tables, jobs"));
+}
+
+#[test]
 fn the_role_backup_can_only_back_up() {
     let cluster = with_data();
     let user = &cluster.sandbox;
@@ -464,8 +496,7 @@ fn the_backup_of_another_cluster_keeps_the_file_that_it_replaces() {
 
 #[test]
 fn overwrite_keeps_the_jobs_that_have_moved_to_the_history() {
-    let mut sandbox = Sandbox::new();
-    sandbox.env.push(("PURLIN_WORK__ENDED_IN_MEMORY", "10".to_owned()));
+    let sandbox = with_small_memory();
     fs::write(sandbox.path("work.toml"), "[jobs.other]\ncommand = [\"true\"]\n").unwrap();
     let cluster = Cluster::start_with(sandbox, 1, &["--work", "work.toml"]);
     let user = &cluster.sandbox;
@@ -479,6 +510,61 @@ fn overwrite_keeps_the_jobs_that_have_moved_to_the_history() {
         let moved = metrics.lines().find_map(|it| it.strip_prefix("purlin_work_moved_total "))?;
         (moved != "0").then_some(())
     });
-    user.expect_exit(0, "restore file --overwrite");
+    assert_eq!(user.json("restore file --overwrite")["merged"], serde_json::json!({}));
     assert!(user.expect_exit(0, "jobs show 1").contains("other: completed"));
+}
+
+#[test]
+fn overwrite_refuses_a_history_whose_id_another_job_has() {
+    let new = with_backup_of(&with_history("charge"), "");
+    new.sandbox.expect_exit(0, "jobs enqueue charge");
+    let said = new.sandbox.expect_exit(3, "restore file --overwrite");
+    assert!(said.contains("jobs/history: a different job has id 1"), "{said}");
+}
+
+#[test]
+fn overwrite_brings_back_no_job_whose_unique_key_is_taken() {
+    let cluster = Cluster::start(1);
+    let (user, enqueue) = (&cluster.sandbox, "jobs enqueue mail --unique ada");
+    user.wait_for_output(enqueue, "");
+    for line in ["backup file", "jobs cancel 1", "jobs delete 1", enqueue] {
+        user.expect_exit(0, line);
+    }
+    assert!(user.expect_exit(3, "restore file --overwrite").contains("job 2 has its unique key"));
+    user.expect_exit(1, "jobs show 1");
+    for line in ["jobs cancel 2", "restore file --overwrite", "jobs show 1"] {
+        user.expect_exit(0, line);
+    }
+}
+
+#[test]
+fn overwrite_adds_to_the_history_of_a_flag() {
+    let cluster = Cluster::start(1);
+    let user = &cluster.sandbox;
+    user.wait_for_output(r#"flag set cart {"otherwise":{"basis_points":2500}} --why launch"#, "");
+    for line in ["backup file", "flag kill cart --why incident", "restore file --overwrite"] {
+        user.expect_exit(0, line);
+    }
+    let audit = user.expect_exit(0, "flag audit cart");
+    assert!(["launch", "incident", "restored"].iter().all(|it| audit.contains(it)), "{audit}");
+}
+
+#[test]
+fn a_restore_waits_for_the_rate_of_its_token() {
+    let new = with_backup_of(&with_data(), "");
+    let token = new.sandbox.expect_exit(0, "token create slow --role administer --rate 1");
+    fs::write(new.sandbox.path("token"), token).unwrap();
+    new.sandbox.expect_exit(0, "--token-file token restore file");
+}
+
+#[test]
+fn no_other_member_stands_in_for_a_node_with_embedded_jobs() {
+    let mut sandbox = Sandbox::new();
+    let settings = [("PURLIN_WORK__STORE", "embedded"), ("PURLIN_REPLICA__INTEREST", "shop")];
+    sandbox.env.extend(settings.map(|(name, value)| (name, value.to_owned())));
+    let cluster = Cluster::start_with(sandbox, 1, &[]);
+    let user = &cluster.sandbox;
+    user.wait_for_output("jobs enqueue mail", "");
+    assert!(user.expect_exit(1, "backup file").contains("only it has its embedded jobs"));
+    assert!(user.expect_exit(0, "backup file --only jobs,tables").contains("1 job"));
 }

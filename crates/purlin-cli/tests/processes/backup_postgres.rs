@@ -63,6 +63,13 @@ fn run(program: &str, url: &str, arguments: &[&str]) {
     });
 }
 
+fn restart(cluster: &mut Cluster) {
+    let pid = cluster.pid(1);
+    cluster.signal(1, nix::sys::signal::Signal::SIGKILL);
+    wait_until("the node has ended", TIMEOUT, || has_exited(pid).then_some(()));
+    cluster.start_node(1);
+}
+
 fn copy(from: &Cluster, to: &Cluster) -> String {
     from.sandbox.expect_exit(0, &format!("backup {}", to.sandbox.path("file").display()));
     to.sandbox.expect_exit(0, "restore file")
@@ -209,11 +216,13 @@ fn a_policy_that_hides_rows_makes_a_backup_partial() {
 #[test]
 fn the_backup_of_another_database_keeps_the_file_that_it_replaces() {
     let Some(server) = Server::start() else { return };
-    let (cluster, _) = server.node("old", &STORES[..1]);
+    let [(cluster, _), (other, url)] = ["old", "other"].map(|it| server.node(it, &STORES[..1]));
     let user = &cluster.sandbox;
-    user.wait_for_output("eventstore append Noted 1", "");
+    [user, &other.sandbox]
+        .iter()
+        .for_each(|it| it.wait_for_output("eventstore append Noted 1", ""));
     assert!((0..2).all(|_| user.json("backup file").get("earlier").is_none()));
-    fs::write(user.path("PURLIN_EVENTS__POSTGRES_URL_FILE"), server.0.url()).unwrap();
+    fs::write(user.path("PURLIN_EVENTS__POSTGRES_URL_FILE"), url).unwrap();
     assert!(user.json("backup file").get("earlier").is_some());
 }
 
@@ -223,12 +232,89 @@ fn a_backup_is_partial_while_no_node_reads_the_outbox() {
     let (mut cluster, url) = server.node("old", OUTBOX);
     run("psql", &url, &["-c", r#"INSERT INTO purlin_outbox (job) VALUES ('{"kind": "mail"}')"#]);
     cluster.sandbox.wait_for_output("jobs ls", "mail");
-    cluster.signal(1, nix::sys::signal::Signal::SIGKILL);
-    let pid = cluster.pid(1);
-    wait_until("the node has ended", TIMEOUT, || has_exited(pid).then_some(()));
     cluster.sandbox.env.clear();
-    cluster.start_node(1);
+    restart(&mut cluster);
     cluster.sandbox.wait_for_output("jobs ls", "mail");
     assert!(cluster.sandbox.expect_exit(3, "backup file").contains("without jobs/outbox"));
     cluster.sandbox.expect_exit(0, "backup file --skip jobs/outbox");
+}
+
+/// Returns a node that has backed up an event and a job as `file`, and whose database is now empty.
+fn with_lost_database(server: &Server, name: &str) -> Cluster {
+    let (cluster, url) = server.node(name, STORES);
+    for line in ["eventstore append Noted 1", "jobs enqueue mail", "backup file"] {
+        cluster.sandbox.wait_for_output(line, "");
+    }
+    run("psql", &url, &["-c", "DROP SCHEMA public CASCADE; CREATE SCHEMA public"]);
+    cluster
+}
+
+fn assert_numbers_have_jumped(user: &Sandbox) {
+    ["jobs ls", "eventstore read"].iter().for_each(|line| user.wait_for_output(line, ""));
+    let numbers = [
+        user.json("eventstore append Noted 2")["last"].as_u64(),
+        user.expect_exit(0, "jobs enqueue mail").parse().ok(),
+    ];
+    assert!(numbers.iter().all(|it| *it > Some(1_000_000)), "{numbers:?}");
+}
+
+#[test]
+fn an_empty_database_takes_no_write_before_its_restore() {
+    let Some(server) = Server::start() else { return };
+    for (name, restarts) in [("running", false), ("restarted", true)] {
+        let mut cluster = with_lost_database(&server, name);
+        if restarts {
+            restart(&mut cluster);
+            cluster.sandbox.wait_for_output("kv ls", "");
+        }
+        let user = &cluster.sandbox;
+        assert!(user.expect_exit(1, "eventstore append Noted 2").contains("lacks the events"));
+        assert!(user.expect_exit(3, "backup after").contains("without events, jobs"), "{name}");
+        assert!(user.expect_exit(0, "restore file --only jobs,events").contains("1 job, 1 event"));
+        assert_numbers_have_jumped(user);
+    }
+}
+
+#[test]
+fn a_database_whose_loss_is_accepted_repeats_no_number() {
+    let Some(server) = Server::start() else { return };
+    let cluster = with_lost_database(&server, "old");
+    cluster.sandbox.expect_exit(3, "backup after");
+    assert!(cluster.sandbox.expect_exit(0, "restore --abandon").ends_with("events, jobs"));
+    assert_numbers_have_jumped(&cluster.sandbox);
+}
+
+#[test]
+fn a_new_store_that_reads_a_used_outbox_leaves_the_ids_of_a_backup_free() {
+    let Some(server) = Server::start() else { return };
+    let insert =
+        |kind| format!(r#"INSERT INTO purlin_outbox (job) VALUES ('{{"kind": "{kind}"}}')"#);
+    let (old, url) = server.node("application", OUTBOX);
+    run("psql", &url, &["-c", &insert("earlier")]);
+    old.sandbox.wait_for_output("jobs show 1", "earlier");
+    old.sandbox.expect_exit(0, "backup file");
+    let file = fs::read(old.sandbox.path("file")).unwrap();
+    drop(old);
+    run("psql", &url, &["-c", &insert("later")]);
+    let new = node_at(&url, OUTBOX);
+    fs::write(new.sandbox.path("file"), file).unwrap();
+    new.sandbox.wait_for_output("jobs ls", "later");
+    new.sandbox.expect_exit(0, "restore file --overwrite");
+    assert!(new.sandbox.expect_exit(0, "backup after").contains("2 jobs"));
+}
+
+#[test]
+fn the_history_of_jobs_moves_to_postgresql_and_back() {
+    let Some(server) = Server::start() else { return };
+    let first = crate::backup::with_history("charge");
+    let mut sandbox = crate::backup::with_small_memory();
+    fs::write(sandbox.path("url"), server.0.url()).unwrap();
+    sandbox.env.push((STORES[1], sandbox.path("url").display().to_string()));
+    let (second, third) = (Cluster::start_with(sandbox, 1, &[]), Cluster::start(1));
+    for (from, to) in [(&first, &second), (&second, &third)] {
+        crate::backup::wait_for_move(from);
+        to.sandbox.wait_for_output("jobs ls", "");
+        assert!(copy(from, to).contains("ended job"));
+        assert_eq!(to.sandbox.expect_exit(0, "jobs enqueue charge --unique 1"), "1");
+    }
 }

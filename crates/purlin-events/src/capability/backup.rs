@@ -404,7 +404,7 @@ impl BackupPart for EventStore {
             }
             if self.0.kind == purlin_backend::StoreKind::Postgres {
                 let origin = async { scope.backend().await?.origin().await };
-                self.0.continuity.check(host, &name, origin.await.map_err(convert)?)?;
+                self.0.failovers.check(host, &name, origin.await.map_err(convert)?)?;
             }
             let at_us = host.restoring().unfinished().map(|it| it.began_at).filter(|it| *it > 0);
             write(&scope, piece, at_us.unwrap_or_else(|| scope.now_ms() * 1_000))

@@ -12,6 +12,7 @@ pub(super) const CRDTS: &str = "crdts";
 pub(super) const FLAGS: &str = "flags";
 pub(super) const PROGRAMS: &str = "programs";
 pub(super) const JOBS: &str = "jobs";
+pub(super) const TABLES: &str = "tables";
 /// The first words of the names of Purlin's own parts.
 pub(super) const PARTS: [&str; 11] = [
     KEYS,
@@ -20,7 +21,7 @@ pub(super) const PARTS: [&str; 11] = [
     PROGRAMS,
     JOBS,
     "events",
-    "tables",
+    TABLES,
     "shards",
     "pipelines",
     "cells",
@@ -78,6 +79,10 @@ pub(super) fn read(record: Record, edit: &Edit, contents: &mut Contents) -> Opti
             contents.of(KEYS).list((key, value), is_required);
         }
         Record::Sequence { .. } => tally(KEYS)?,
+        Record::Flag(entry) if purlin_replica::Flags::is_history(entry) => {
+            tally(FLAGS)?;
+            contents.of(FLAGS).list_detail(entry.comparable(), entry.lasts());
+        }
         Record::Crdt(entry) | Record::Flag(entry) => {
             let part = if matches!(record, Record::Crdt(_)) { CRDTS } else { FLAGS };
             tally(part)?;
@@ -99,6 +104,12 @@ pub(super) fn read(record: Record, edit: &Edit, contents: &mut Contents) -> Opti
 fn read_page(record: Record, edit: &Edit, contents: &mut Contents) -> Option<Record> {
     let Record::Part { capability, version, bytes } = record else { return None };
     let (page, reader) = (Page::new(version, bytes), READERS.iter().find(|it| it.0 == capability));
+    #[cfg(feature = "work")]
+    if edit.lists_history
+        && let Ok(Some(jobs)) = super::jobs::take_history(&capability, &mut page.clone())
+    {
+        purlin::work::backup::list_history(&jobs, contents.of(JOBS));
+    }
     let read = match reader {
         Some((_, read)) => read(page, edit, contents),
         None => Err(page),

@@ -13,7 +13,7 @@ use purlin_replica::ReplicaSet;
 use purlin_route::Problem;
 
 use super::{
-    contents::{CRDTS, FLAGS},
+    contents::{CRDTS, FLAGS, JOBS, TABLES},
     format::{self, BackupCounts, BackupSummary, Record},
 };
 use crate::{
@@ -59,7 +59,12 @@ impl Snapshot {
             closed.extend(record.pending.only.iter().filter(is_closed).cloned());
             selection.skip.extend_from_slice(&closed);
         }
-        let groups = check_node(node, &selection).await?;
+        let groups = match check_node(node, &selection).await {
+            Err(refusal) => {
+                check_embedded(node, &selection, refusal).await.map(|()| BTreeSet::new())?
+            }
+            Ok(groups) => groups,
+        };
         let live = Source::new(None, selection.clone(), may_be_partial);
         let early = super::parts::read_early(node, &live, false).await?;
         let source = Source::new(super::cut::take(node).await?, selection, may_be_partial);
@@ -205,6 +210,40 @@ async fn check_node(node: &Node, selection: &Selection) -> Result<BTreeSet<Strin
         wait_for_replicas(node).await?;
     }
     super::parts::check_capabilities(node, selection).await.map(|()| groups)
+}
+
+/// Returns the `refusal` of [`check_node`], which sends the client to another member, unless this node has selected data
+/// in embedded stores. A backup of only those stores needs nothing else.
+async fn check_embedded(
+    node: &Node,
+    selection: &Selection,
+    refusal: Problem,
+) -> Result<(), Problem> {
+    #[cfg_attr(not(feature = "tables"), expect(unused_mut, reason = "no store is embedded"))]
+    let mut own = Vec::<&str>::new();
+    #[cfg(feature = "work")]
+    own.extend((selection.has(JOBS) && super::jobs::has_embedded(node).await).then_some(JOBS));
+    #[cfg(feature = "tables")]
+    if node
+        .host()
+        .started::<purlin::tables::TablesCapability>()
+        .is_some_and(|it| it.tables().store() == "embedded")
+    {
+        let source = Source::new(None, selection.clone(), false);
+        own.extend(super::parts::has_data(node, &source, TABLES).await?.then_some(TABLES));
+    }
+    let is_own = |it: &String| matches!(it.split('/').next(), Some(JOBS | TABLES));
+    if own.is_empty() {
+        return Err(refusal);
+    } else if !selection.only.is_empty() && selection.only.iter().all(is_own) {
+        return Ok(());
+    }
+    let (name, parts) = (&node.id().name, own.join(" and "));
+    let detail = format!(
+        "{name} cannot read all data of the cluster, and only it has its embedded {parts}: back it up with --only jobs,tables, and the rest through another member"
+    );
+    let title = "No node has all selected data";
+    Err(Problem::new(StatusCode::CONFLICT, "embedded_stores", title, detail))
 }
 
 /// Whether a capability reserves the Raft group `name` and copies its data with a part.

@@ -25,22 +25,29 @@ pub(super) async fn import(
 ) -> Result<(), purlin_route::Problem> {
     use super::crdts::{self, Replace};
 
-    let set = node.flags().set();
     #[cfg(feature = "cells")]
-    if is_cell(node) && !entries.is_empty() {
-        let prefix = |name: &str| {
-            let rest = name.strip_prefix("flags")?;
-            Some(rest.strip_prefix(':').unwrap_or(rest).to_owned())
-        };
-        let exported: Vec<String> = match node.cells().status().await {
-            Ok(status) => status.exports.iter().filter_map(|it| prefix(&it.name)).collect(),
-            // Without a gateway, any flag may be exported.
-            Err(_) => vec![String::new()],
-        };
-        let flags = node.flags().clone();
-        let write =
-            move |_: &ReplicaSet, entry: &ExportedEntry| flags.import_in_cell(entry, &exported);
-        return crdts::import(write, node, set, entries, Replace::None, report).await;
+    let exported =
+        if is_cell(node) && !entries.is_empty() { Some(exported(node).await) } else { None };
+    #[cfg(not(feature = "cells"))]
+    let exported = None::<Vec<String>>;
+    let (flags, is_merged) =
+        (node.flags().clone(), node.host().restoring().is_merged(super::contents::FLAGS));
+    let write = move |_: &ReplicaSet, entry: &ExportedEntry| {
+        flags.import(entry, exported.as_deref(), is_merged)
+    };
+    crdts::import(write, node, node.flags().set(), entries, Replace::None, report).await
+}
+
+/// Returns the starts of the names of the flags that the cell exports.
+#[cfg(feature = "cells")]
+async fn exported(node: &Node) -> Vec<String> {
+    let prefix = |name: &str| {
+        let rest = name.strip_prefix("flags")?;
+        Some(rest.strip_prefix(':').unwrap_or(rest).to_owned())
+    };
+    match node.cells().status().await {
+        Ok(status) => status.exports.iter().filter_map(|it| prefix(&it.name)).collect(),
+        // Without a gateway, any flag may be exported.
+        Err(_) => vec![String::new()],
     }
-    crdts::import(ReplicaSet::import, node, set, entries, Replace::None, report).await
 }

@@ -1,6 +1,6 @@
 //! Writes the records of a backup into a running cluster. Every step can be repeated.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use axum::http::StatusCode;
 use purlin::host::{Page, restoring, selection::Selection};
@@ -27,30 +27,23 @@ pub(crate) async fn begin(
     request: &RestoreRequest,
     selection: Selection,
     id: Option<&str>,
+    pauses: bool,
 ) -> Result<RestoreReport, Problem> {
     let (node, summary) = (host.node(), &request.summary);
+    let paused = node.host().restoring().unfinished().filter(|it| pauses && it.is_paused);
     let record = match (node.host().restoring().unfinished(), id) {
         (Some(record), Some(id)) if record.id == id && !record.is_paused => record,
         // Only a restore of everything may replace the record, because that keeps its parts closed.
-        (Some(record), Some(_)) if !request.overwrite || !selection.is_all() => {
+        (Some(record), Some(_))
+            if paused.is_none() && (!request.overwrite || !selection.is_all()) =>
+        {
             return Err(state::unfinished(StatusCode::CONFLICT, record.explain()));
         }
         _ => {
             let raises_all = may_repeat_numbers(node, summary);
             let merged = prepare(host, request, (&selection, raises_all)).await?;
-            // Positions and job ids continue without a jump after a backup of release 0.1.2, as they did there.
-            let kinds = [
-                ("tables", true),
-                ("pipelines", true),
-                (contents::JOBS, true),
-                ("events", summary.is_cut),
-                ("jobs/ids", summary.is_cut),
-            ];
-            let kinds = kinds
-                .into_iter()
-                .filter(|(kind, skips)| *skips && (raises_all || selection.has(kind)));
             let began_at = host.wall().as_millis() * 1_000;
-            let restored_at = kinds.map(|(kind, _)| (kind.to_owned(), began_at)).collect();
+            let restored_at = restored_at(node, summary, (&selection, raises_all), began_at);
             let Some(id) = id else {
                 let record = node.host().restoring().unfinished().unwrap_or_default();
                 state::record(node, restoring::Record { restored_at, ..record }).await?;
@@ -62,6 +55,7 @@ pub(crate) async fn begin(
                 id: id.to_owned(),
                 description,
                 selected: selection.only.clone(),
+                held: paused.map(|it| it.held.unwrap_or(it.pending).widened(&selection)),
                 pending: selection,
                 merged,
                 began_at,
@@ -81,6 +75,31 @@ pub(crate) async fn begin(
         }
     }
     Ok(RestoreReport { state: Some(RestoreState::of(record)), unaware, ..RestoreReport::default() })
+}
+
+/// Returns the entries of [`restoring::Record::restored_at`] for a restore that begins at `now_us`.
+fn restored_at(
+    node: &purlin::Node,
+    summary: &BackupSummary,
+    (selection, raises_all): (&Selection, bool),
+    now_us: u64,
+) -> BTreeMap<String, u64> {
+    // Positions and job ids continue without a jump after a backup of release 0.1.2, as they did there.
+    let kinds = [
+        ("tables", true),
+        ("pipelines", true),
+        (contents::JOBS, true),
+        ("events", summary.is_cut),
+        ("jobs/ids", summary.is_cut),
+    ];
+    let kinds =
+        kinds.into_iter().filter(|(kind, skips)| *skips && (raises_all || selection.has(kind)));
+    let restored_at = kinds.map(|(kind, _)| (kind.to_owned(), now_us)).collect();
+    let mut record = restoring::Record { restored_at, ..Default::default() };
+    for part in node.host().restoring().lost().into_iter().filter(|it| selection.may_have(it)) {
+        record.accept_loss(part, now_us);
+    }
+    record.restored_at
 }
 
 /// Whether the cluster may issue the numbers of the backup's cluster again, also in the parts that are not selected.
@@ -113,7 +132,7 @@ async fn prepare(
     }
     let with_groups = summary.parts.iter().any(|it| it == "coordination");
     let BackupSummary { counts: existing, parts, .. } =
-        Snapshot::survey(host.node(), selection.clone(), with_groups).await?;
+        survey(host.node(), selection.clone(), with_groups).await?;
     let mut merged = Vec::from_iter(parts.iter().map(|it| contents::part_of(it).to_owned()));
     let mut found = Vec::from_iter(merged.iter().map(|name| format!("data of {name}")));
     if existing != BackupCounts::default() {
@@ -162,6 +181,23 @@ async fn prepare(
         host.node().transport().mark_restored();
     }
     Ok(merged)
+}
+
+/// As [`Snapshot::survey`]. A lost store has no data, but only the attempt to read it shows that it is still lost.
+async fn survey(
+    node: &purlin::Node,
+    mut selection: Selection,
+    with_groups: bool,
+) -> Result<BackupSummary, Problem> {
+    loop {
+        let surveyed = Snapshot::survey(node, selection.clone(), with_groups).await;
+        let mut lost = node.host().restoring().lost();
+        lost.retain(|it| !selection.skips(it));
+        if surveyed.is_ok() || lost.is_empty() {
+            return surveyed;
+        }
+        selection.skip.extend(lost.into_iter().map(str::to_owned));
+    }
 }
 
 fn not_empty(found: &str) -> Problem {

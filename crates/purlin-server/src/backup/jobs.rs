@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use purlin::{
     Node,
-    host::cut::Source,
+    host::{BackupError, Page, cut::Source},
     work::{
         Work, WorkCapability, WorkError, WorkStore, backup,
         engine::{Command, Query, QueryResult, paused_cron_in_backup},
@@ -75,6 +75,13 @@ pub(super) async fn read(
         .map_err(work_problem)
 }
 
+/// Whether `node` has jobs that no other node has.
+pub(super) async fn has_embedded(node: &Node) -> bool {
+    let Some(work) = node.jobs_if_used().await else { return false };
+    work.store().name() == WorkStore::Embedded.as_str()
+        && !matches!(work.query(Query::Status).await, Ok(QueryResult::Status(it)) if it.jobs == 0)
+}
+
 /// Loads one page. Returns the jobs that are missing afterwards, each with the reason.
 pub(super) async fn write(node: &Node, page: &[u8]) -> Result<Vec<(String, String)>, Problem> {
     let is_first = Command::raise_tokens_after_restore(page, 0).is_some();
@@ -82,10 +89,42 @@ pub(super) async fn write(node: &Node, page: &[u8]) -> Result<Vec<(String, Strin
     if is_first && !node.host().restoring().holds(JOBS) {
         store_retentions(node).await;
     }
-    match load_jobs(node.jobs(), page.to_vec()).await.map_err(work_problem)? {
-        Some(why) => missing_jobs(node.jobs(), page, why).await.map_err(work_problem),
-        None => Ok(Vec::new()),
+    let (work, mut page, mut missing) = (node.jobs(), page.to_vec(), Vec::new());
+    if node.host().restoring().is_merged(JOBS) {
+        let taken = work.taken_keys(&page).await.map_err(work_problem)?;
+        page = Command::page_without(page, &Vec::from_iter(taken.iter().map(|it| it.0)));
+        missing.extend(taken.iter().map(|(id, holder)| {
+            (format!("job {id}"), format!("the cluster's job {holder} has its unique key: cancel that job, or do without this one"))
+        }));
     }
+    if let Some(why) = load_jobs(work, page.clone()).await.map_err(work_problem)? {
+        missing.extend(missing_jobs(work, &page, why).await.map_err(work_problem)?);
+    }
+    Ok(missing)
+}
+
+/// Removes the rows of the history from a page of the tables, and returns them as a page of the job store.
+pub(super) fn take_history(capability: &str, page: &mut Page) -> Result<Option<Page>, BackupError> {
+    let rows =
+        if capability == "tables" { purlin::tables::take_job_history(page) } else { Vec::new() };
+    (!rows.is_empty()).then(|| backup::page_of_rows(&rows)).transpose()
+}
+
+/// Restores the rows of the history in `page` through the job store, if it must see them. Returns the rest of the page.
+pub(super) async fn write_history(
+    node: &Node,
+    capability: &str,
+    mut page: Page,
+) -> Result<Page, BackupError> {
+    let Some(jobs) = node.host().started::<WorkCapability>() else { return Ok(page) };
+    let part = node.host().backup_parts().into_iter().find(|it| it.0 == "work");
+    if let Some((_, part)) = part.filter(|_| backup::takes_history_rows(jobs.parts().0))
+        && let Some(history) = take_history(capability, &mut page)?
+    {
+        _ = jobs.start();
+        part.restore(node.host(), history).await?;
+    }
+    Ok(page)
 }
 
 async fn read_jobs<F>(query: impl Fn(Query) -> F, is_cut: bool) -> Result<Vec<Record>, WorkError>

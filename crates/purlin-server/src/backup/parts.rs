@@ -262,7 +262,12 @@ pub(super) async fn restore(
             "{node} lacks this capability: restore through a node that has it"
         )));
     };
-    match in_time(part.restore(node.host(), page)).await {
+    let restored = async {
+        #[cfg(feature = "work")]
+        let page = super::jobs::write_history(node, name, page).await?;
+        part.restore(node.host(), page).await
+    };
+    match in_time(Box::pin(restored)).await {
         Ok(()) => Ok(None),
         Err(BackupError::Refused(reason)) => Ok(Some(reason)),
         Err(BackupError::Unavailable(why)) => Err(problem(

@@ -78,15 +78,26 @@ pub(crate) async fn update(node: &Node, state: RestoreState) -> Result<(), Probl
     let (before, pending) = (current(node, Some(&id))?, Selection { only, skip });
     // The first update has all selected parts.
     let held = holds_work.then(|| before.held.clone().unwrap_or_else(|| pending.clone()));
+    let pending = held.clone().filter(|_| is_paused).unwrap_or(pending);
     record(node, Record { pending, pages_done, is_paused, held, ..before }).await.map(drop)
 }
 
-/// Ends the unfinished restore, and returns its last state.
+/// Ends the unfinished restore, and returns its last state. Without one, it lets the lost stores begin empty.
 pub(crate) async fn end(
     node: &Node,
     id: Option<&str>,
     if_paused: bool,
 ) -> Result<RestoreState, Problem> {
+    let (restoring, mut accepted) = (node.host().restoring(), Record::default());
+    let lost = restoring.lost();
+    if restoring.unfinished().is_none() && !lost.is_empty() && id.is_none() && !if_paused {
+        lost.iter()
+            .for_each(|it| accepted.accept_loss(it, node.clock().wall().as_millis() * 1_000));
+        let only = lost.into_iter().map(str::to_owned).collect();
+        return record(node, accepted)
+            .await
+            .map(|_| RestoreState { only, ..RestoreState::default() });
+    }
     let before = current(node, id)?;
     if if_paused && !before.is_paused {
         return Err(unfinished(StatusCode::CONFLICT, before.explain()));

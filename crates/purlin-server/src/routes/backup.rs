@@ -55,7 +55,9 @@ async fn begin_restore(
     let request: RestoreRequest = body.read("{\"summary\": {...}, \"overwrite\": false}")?;
     let (selection, id) =
         (state::selection(app.host.node(), &params)?, params.get("id").filter(|it| !it.is_empty()));
-    let report = exempt(Box::pin(import::begin(&app.host, &request, selection, id))).await?;
+    let pauses = params.flag("paused")?.unwrap_or(false);
+    let report =
+        exempt(Box::pin(import::begin(&app.host, &request, selection, id, pauses))).await?;
     tracing::info!(contents = %request.summary.counts, request.overwrite, "restoring a backup");
     Ok(Json(report))
 }

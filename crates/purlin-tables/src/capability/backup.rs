@@ -283,11 +283,6 @@ async fn step(
     export.end().await.inspect(|_| *current = None)
 }
 
-/// Whether the parts of `kind` had data before the present restore.
-fn is_merged(tables: &Tables, kind: &str) -> bool {
-    tables.restoring().unfinished().is_some_and(|it| it.merged.iter().any(|it| it == kind))
-}
-
 async fn restore(tables: &Tables, group: &str, piece: Piece) -> Result<(), TableError> {
     match piece {
         Piece::Tables(revision, definitions) => {
@@ -307,8 +302,8 @@ async fn restore(tables: &Tables, group: &str, piece: Piece) -> Result<(), Table
                 defined.push(Table::define(Arc::clone(&group), definition).await?);
             }
             Box::pin(super::markers::delete(tables, &defined)).await?;
-            Box::pin(super::markers::outdate_checkpoints(&defined, is_merged(tables, "tables")))
-                .await?;
+            let is_merged = tables.restoring().is_merged("tables");
+            Box::pin(super::markers::outdate_checkpoints(&defined, is_merged)).await?;
         }
         Piece::Rows(rows) => {
             let mut opened = BTreeMap::new();
@@ -331,9 +326,8 @@ async fn restore(tables: &Tables, group: &str, piece: Piece) -> Result<(), Table
             let parts = parts
                 .into_iter()
                 .flat_map(|it| it.chunk_by(|a, b| !is_sharded || a.table == b.table));
-            let keeps_jobs = is_merged(tables, "jobs");
             for part in Vec::from_iter(parts) {
-                tables.transact(|tx| write_rows(tx, opened, part, keeps_jobs)).await?;
+                tables.transact(|tx| write_rows(tx, opened, part)).await?;
             }
         }
         Piece::Tail(piece) => Box::pin(piece.restore(tables)).await?,
@@ -354,23 +348,9 @@ async fn write_rows(
     tx: crate::Transaction,
     tables: &BTreeMap<String, Table<Json>>,
     rows: &[Saved],
-    keeps_jobs: bool,
 ) -> Result<(), TableError> {
     for Saved { table, json, version, ttl_ms } in rows {
         let (table, json) = (&tables[table], Json::parse(json)?);
-        if keeps_jobs
-            && part_of(table.name()) == parts::JOB_HISTORY
-            && let Some(own) = tx.get(table, &table.key_of(&json)?).await?
-        {
-            let kind = |row: &Json| {
-                Some(serde_json::from_str::<serde_json::Value>(row.as_str()).ok()?["kind"].take())
-            };
-            if *version > 0 && kind(&own) != kind(&json) {
-                let id = table.key_of(&json)?;
-                return Err(TableError::Invalid(format!("a different job has id {id}")));
-            }
-            continue;
-        }
         let put = || table.put(&json).version(*version);
         match ttl_ms {
             _ if *version == 0 => tx.delete(table, &json)?,

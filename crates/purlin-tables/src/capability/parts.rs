@@ -13,7 +13,7 @@ use super::backup::{FORMAT, Piece};
 use crate::{Tables, definition::split_name, machine::encode, tables::SYSTEM_GROUP};
 
 const PREFIX: &str = "tables/";
-pub(super) const JOB_HISTORY: &str = "jobs/history";
+const JOB_HISTORY: &str = "jobs/history";
 const PIPELINES: &str = "pipelines";
 
 /// Returns the part that holds `table`. Purlin's own tables belong to the capabilities that use them.
@@ -129,6 +129,17 @@ pub fn read_page(page: Page, edit: &Edit, contents: &mut Contents) -> Result<Opt
         new_group.clone_into(&mut group);
     }
     Ok(is_kept.then(|| if is_changed { Page::new(FORMAT, encode(&(group, piece))) } else { page }))
+}
+
+/// Removes the rows of the history of jobs from `page`, and returns them.
+pub fn take_job_history(page: &mut Page) -> Vec<String> {
+    let is_system = page.version == FORMAT && page.bytes.starts_with(&encode(&SYSTEM_GROUP));
+    let decoded = is_system.then(|| postcard::from_bytes::<(String, Piece)>(&page.bytes));
+    let Some(Ok((group, Piece::Rows(mut rows)))) = decoded else { return Vec::new() };
+    let taken = rows.extract_if(.., |row| part_of(&row.table) == JOB_HISTORY);
+    let jobs = taken.filter(|row| row.version > 0).map(|row| row.json).collect();
+    *page = Page::new(FORMAT, encode(&(group, Piece::Rows(rows))));
+    jobs
 }
 
 /// Checks that a restore can give a table this name.

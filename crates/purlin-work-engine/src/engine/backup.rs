@@ -118,6 +118,22 @@ impl Command {
         decoded.encoded()
     }
 
+    /// Returns the backup page `page` without the jobs `ids`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn page_without(page: Vec<u8>, ids: &[JobId]) -> Vec<u8> {
+        let Ok(mut decoded) = decode(&page) else { return page };
+        decoded.jobs.retain(|saved| !ids.contains(&saved.job.id));
+        decoded.encoded()
+    }
+
+    /// Returns the Unix time in milliseconds at which the backup page `page` was read. No job of the backup is newer.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn time_of_page(page: &[u8]) -> Option<u64> {
+        Some(decode(page).ok()?.header.now.wall_ms)
+    }
+
     /// Returns the command that must follow the backup page `page`, if that is the first.
     ///
     /// It adds a token for each microsecond since the backup. A later restore of the same backup
@@ -294,8 +310,8 @@ impl Engine {
     }
 }
 
-/// Lists the jobs of a page of [`Query::Backup`](crate::Query::Backup), in order of id. Only `state` and `args`
-/// are set, and `id`, `kind` and `created_at`, which together identify a job across stores.
+/// Lists the jobs of a page of [`Query::Backup`](crate::Query::Backup), in order of id. Only `state`, `args` and
+/// `unique_key` are set, and `id`, `kind` and `created_at`, which together identify a job across stores.
 ///
 /// # Errors
 /// The page is damaged, or of a newer release.
@@ -305,6 +321,7 @@ pub fn jobs_in_backup(page: &[u8]) -> std::result::Result<Vec<JobView>, Refusal>
         kind,
         created_at: job.created_at,
         state: job.state,
+        unique_key: job.unique_key().map(str::to_owned),
         args: job.args,
         ..JobView::default()
     };

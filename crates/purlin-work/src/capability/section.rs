@@ -93,14 +93,23 @@ pub(super) struct WorkFiles {
     pub(super) outbox_url: Option<DatabaseUrl>,
 }
 
-pub(super) fn files(settings: &Settings) -> Result<WorkFiles, Problem> {
+pub(super) fn files(
+    settings: &Settings,
+    #[cfg_attr(not(feature = "postgres"), expect(unused, reason = "there is no database"))]
+    host: Option<&purlin_host::Host>,
+) -> Result<WorkFiles, Problem> {
     let mut files = WorkFiles::default();
     if let Some(text) = settings.secret("work.key_file")? {
         files.keys = Keys::parse(&text).map_err(|why| settings.problem("work.key_file", why))?;
     }
     #[cfg(feature = "postgres")]
     {
-        files.postgres_url = DatabaseUrl::from_settings(settings, "work.postgres_url_file")?;
+        let (part, table) = (crate::backup::PART, crate::store::postgres::LOG);
+        let url = DatabaseUrl::from_settings(settings, "work.postgres_url_file")?;
+        files.postgres_url = url.map(|url| match host {
+            Some(host) => url.refusing_loss(host, &STORE, part, table),
+            None => url,
+        });
         let own = DatabaseUrl::from_settings(settings, "work.outbox_url_file")?;
         files.outbox_url = own.or_else(|| files.postgres_url.clone());
     }

@@ -1,18 +1,22 @@
 //! The history of the PostgreSQL store as a part of a backup. Tables have a part of their own.
 //!
-//! A page is a CBOR array of the pages of single jobs. A restore loads them into the engine, from
-//! which they move again.
+//! A page is a CBOR array of the pages of single jobs. A restore into PostgreSQL loads them into the engine, from
+//! which they move again. A restore into tables writes them as rows.
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::{TryStreamExt as _, stream};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use minicbor::bytes::ByteVec;
 use purlin_host::{BackupError, Page, Pages, cut::Source};
-use purlin_work_engine::{Command, JobId, Query, QueryResult, Reply, Retention, jobs_in_backup};
+use purlin_work_engine::{
+    Command, Engine, JobId, JobRecord, JobView, Now, Query, QueryResult, Reply, Retention,
+    jobs_in_backup,
+};
 
 use super::{History, Moved, Rows};
 use crate::{
     Work,
+    restore::{LOOKUPS_MAX, is_same},
     store::{StoreError, pinned},
 };
 
@@ -34,6 +38,21 @@ pub(crate) struct HistoryPart {
 
 pub(crate) fn decode(page: &Page) -> Option<Vec<ByteVec>> {
     minicbor::decode(&page.bytes).ok().filter(|_| page.version == FORMAT)
+}
+
+fn encode(jobs: impl Iterator<Item = Vec<u8>>) -> Page {
+    let pages = Vec::from_iter(jobs.map(ByteVec::from));
+    Page::new(FORMAT, minicbor::to_vec(pages).expect("encoding to memory cannot fail"))
+}
+
+/// Returns a page with the jobs in `rows`, which are rows of the table of the history.
+///
+/// # Errors
+/// A row is damaged.
+pub fn page_of_rows(rows: &[String]) -> Result<Page, BackupError> {
+    let jobs = rows.iter().map(|row| super::tables::parse(row).map(|(_, page)| page));
+    let jobs: Result<Vec<_>, _> = jobs.collect();
+    Ok(encode(jobs.map_err(|it| BackupError::Refused(it.to_string()))?.into_iter()))
 }
 
 impl HistoryPart {
@@ -67,10 +86,7 @@ impl HistoryPart {
             bytes = if bytes >= PAGE_BYTES { 0 } else { bytes } + page.len();
             bytes >= PAGE_BYTES
         };
-        let page = |jobs: &[Moved]| {
-            let pages = Vec::from_iter(jobs.iter().map(|(_, page)| ByteVec::from(page.clone())));
-            Page::new(FORMAT, minicbor::to_vec(pages).expect("encoding to memory cannot fail"))
-        };
+        let page = |jobs: &[Moved]| encode(jobs.iter().map(|(_, page)| page.clone()));
         Ok((jobs.split_inclusive(is_full).map(page).collect(), next))
     }
 
@@ -93,10 +109,59 @@ impl HistoryPart {
     }
 
     pub(crate) async fn restore(&self, pages: Vec<ByteVec>) -> Result<(), BackupError> {
+        if self.work.store().name() != "postgres" {
+            return Box::pin(self.write_rows(pages)).await;
+        }
         let replies = self.load(pages).await.map_err(|it| unavailable(&it))?;
         let refusal = replies.into_iter().find_map(|reply| reply.into_result().err());
         refusal.map_or(Ok(()), |it| Err(BackupError::Refused(it.message)))
     }
+
+    /// Writes the jobs that the store lacks. Refuses all if a different job has the id of one.
+    async fn write_rows(&self, pages: Vec<ByteVec>) -> Result<(), BackupError> {
+        let status = self.work.store().query(&Query::Status).await;
+        let QueryResult::Status(status) = status.map_err(|it| unavailable(&it))? else {
+            return Err(unavailable(&super::unexpected()));
+        };
+        let jobs = pages.into_iter().map(|page| record_of(page, status.retention));
+        let checks = Vec::from_iter(jobs.map(async |job| {
+            let job = job?;
+            self.lacks(&job.detail.job).await.map(|lacks| lacks.then_some(job))
+        }));
+        let jobs: Vec<_> = stream::iter(checks).buffered(LOOKUPS_MAX).try_collect().await?;
+        let (jobs, now) = (Vec::from_iter(jobs.into_iter().flatten()), self.work.clock().wall());
+        self.history.rows.put(&jobs, now.as_millis()).await.map_err(|it| unavailable(&it))
+    }
+
+    async fn lacks(&self, saved: &JobView) -> Result<bool, BackupError> {
+        if !self.work.inner.restoring.is_merged(crate::backup::PART) {
+            return Ok(true);
+        }
+        match self.work.find(saved.id.into()).await.map_err(|it| unavailable(&it))? {
+            Some(own) if !is_same(&own, saved) => Err(BackupError::Refused(format!(
+                "a different job has id {}: restore into a cluster without jobs",
+                saved.id
+            ))),
+            own => Ok(own.is_none()),
+        }
+    }
+}
+
+/// Returns the only job of `page`, with the time at which `retention` removes it.
+fn record_of(page: ByteVec, retention: Retention) -> Result<JobRecord, BackupError> {
+    let damaged = || BackupError::Refused("a job of the history is damaged".to_owned());
+    let id = jobs_in_backup(&page).ok().and_then(|mut it| it.pop()).ok_or_else(damaged)?.id;
+    let mut engine = Engine::from_page(&page).map_err(|it| BackupError::Refused(it.message))?;
+    let configure = Command::Configure { capacity: None, retention: Some(retention) };
+    drop(engine.apply(Now::default(), configure));
+    let QueryResult::Records { mut jobs, .. } =
+        engine.query(Now::default(), &Query::Records(vec![id]))
+    else {
+        return Err(damaged());
+    };
+    let mut job = jobs.pop().ok_or_else(damaged)?;
+    job.page = Some(page);
+    Ok(job)
 }
 
 impl Work {
@@ -105,9 +170,8 @@ impl Work {
     #[doc(hidden)]
     #[purlin_macros::compiled_once]
     pub async fn load_backup(&self, loads: Vec<Command>) -> Result<Vec<Reply>, StoreError> {
-        let (store, record) = (self.store(), self.inner.restoring.unfinished());
-        let is_merged =
-            record.is_some_and(|it| it.merged.iter().any(|kind| kind == crate::backup::PART));
+        let (store, is_merged) =
+            (self.store(), self.inner.restoring.is_merged(crate::backup::PART));
         let mut own = Vec::new();
         if let Some(history) = self.inner.history.as_ref().filter(|_| is_merged)
             && history.is_used(&**store).await?

@@ -248,8 +248,12 @@ fn row(record: &JobRecord) -> Result<Json> {
 }
 
 fn moved(row: &Json) -> Result<Moved> {
+    parse(row.as_str())
+}
+
+pub(super) fn parse(row: &str) -> Result<Moved> {
     let damaged = || TableError::Undecodable("a row does not hold a job".to_owned());
-    let Stored { id, page } = serde_json::from_str(row.as_str()).ok().ok_or_else(damaged)?;
+    let Stored { id, page } = serde_json::from_str(row).ok().ok_or_else(damaged)?;
     Ok((id, STANDARD.decode(page).ok().ok_or_else(damaged)?))
 }
 

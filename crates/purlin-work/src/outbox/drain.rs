@@ -10,7 +10,7 @@
 use std::{convert::Infallible, sync::Arc};
 
 use parking_lot::Mutex;
-use purlin_work_engine::{Command, NewJob, RefusalKind, Reply};
+use purlin_work_engine::{Command, NewJob, Query, QueryResult, RefusalKind, Reply};
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, Row as _, postgres::PgRow, query};
 use tokio::time::{Instant, sleep};
@@ -59,6 +59,11 @@ const READ_FAILED: &str = "
     SELECT count(*) OVER (), format('row %s: %s', id, error)
     FROM purlin_outbox WHERE error IS NOT NULL ORDER BY id LIMIT 1";
 
+/// Returns the time in microseconds, if any store has imported from this outbox.
+const READ_IF_USED: &str = "
+    SELECT (extract(epoch FROM now()) * 1000000)::bigint FROM pg_sequences
+    WHERE sequencename = 'purlin_outbox_imports' AND schemaname = ANY (current_schemas(false)) AND last_value IS NOT NULL";
+
 pub(super) struct Drain {
     database: Database,
     store: Arc<dyn Store>,
@@ -72,6 +77,9 @@ pub(super) struct Session {
     last_import: i64,
     /// The highest id that was seen waiting.
     last_id: i64,
+    /// The time at which this session has found that the outbox was read before.
+    found_used_at: Option<i64>,
+    is_reported: bool,
 }
 
 impl Session {
@@ -89,7 +97,16 @@ impl Session {
             );
             connection.run("ROLLBACK").await?;
         }
-        Ok(Self { connection, source, last_import: 0, last_id: 0 })
+        let used = connection.transact(READ_IF_USED).await?.pop();
+        let found_used_at = used.map(|row| row.try_get(0)).transpose()?;
+        Ok(Self {
+            connection,
+            source,
+            last_import: 0,
+            last_id: 0,
+            found_used_at,
+            is_reported: false,
+        })
     }
 
     /// Returns the lowest id of a waiting row. Takes no lock and writes nothing.
@@ -151,11 +168,8 @@ impl Drain {
             if is_check {
                 check_at = Instant::now() + CHECK_INTERVAL;
                 self.count_failed(&mut session.connection).await?;
-                // Shows the monitors of all nodes that the outbox has a reader. A failure of the
-                // store matters only when rows wait.
-                let source = session.source.clone();
-                let report = Command::Import { source, sequence: 0, jobs: Vec::new() };
-                drop(self.store.execute(&[report]).await);
+                // A failure of the store matters only when rows wait.
+                drop(self.report(&mut session).await);
             }
             // A set that this node has marked must be imported even if the poll sees no row.
             next = session.first_waiting(is_check).await?.into_iter().chain(next).min();
@@ -169,10 +183,29 @@ impl Drain {
         }
     }
 
+    /// Shows the monitors of all nodes that the outbox has a reader.
+    ///
+    /// If only another store has read the outbox, this one replaces it, and may get its backup later. So its ids must
+    /// begin above those of the other.
+    async fn report(&self, session: &mut Session) -> Result<(), StoreError> {
+        let (source, mut commands) = (session.source.clone(), Vec::new());
+        if let Some(at_us) = session.found_used_at.filter(|_| !session.is_reported)
+            && let QueryResult::Outboxes(known) = self.store.query(&Query::Outboxes).await?
+            && known.iter().all(|it| it.source != source)
+        {
+            commands.push(Command::raise_tokens_and_ids(at_us.cast_unsigned()));
+        }
+        commands.push(Command::Import { source, sequence: 0, jobs: Vec::new() });
+        self.store.execute(&commands).await.map(|_| session.is_reported = true)
+    }
+
     /// Finishes one set and marks the next, in one transaction. Returns the id at which to continue
     /// without a pause.
     async fn step(&self, session: &mut Session, from: i64) -> Result<Option<i64>, StoreError> {
-        let Session { connection, source, last_import, last_id } = session;
+        if !session.is_reported {
+            self.report(session).await?;
+        }
+        let Session { connection, source, last_import, last_id, .. } = session;
         *last_id = from.max(*last_id);
         if !connection.try_begin(TABLE).await? {
             // The node that moves the rows reports their problems.

@@ -38,7 +38,7 @@ use super::{
 };
 
 /// The name of the table and of its notification channel.
-const LOG: &str = "purlin_work_log";
+pub(crate) const LOG: &str = "purlin_work_log";
 
 /// The rows read at once.
 const PAGE_ROWS: u8 = 64;
@@ -105,7 +105,7 @@ impl PostgresStore {
     pub async fn open(config: PostgresConfig) -> Result<Self, StoreError> {
         let database = Database::new(config.url)?;
         let mut connection = database.connect().await?;
-        let installation = install(&mut connection).await?.into();
+        let installation = install(&database, &mut connection).await?.into();
         let timeline = parking_lot::Mutex::new(connection.timeline().await?);
         let reading = Arc::new(parking_lot::Mutex::new((Position::default(), Instant::now())));
         let session = Session { connection: Some(connection), ..Session::default() };
@@ -233,7 +233,7 @@ impl Inner {
         // A standby does not tell.
         if timeline.system != 0 && timeline != *self.timeline.lock() {
             // A promoted standby may never have received the tables.
-            self.installation.store(install(connection).await?, Ordering::Relaxed);
+            self.installation.store(install(&self.database, connection).await?, Ordering::Relaxed);
             let timeline = connection.timeline().await?;
             *self.timeline.lock() = timeline;
         }
@@ -457,8 +457,10 @@ impl Session {
 }
 
 /// Creates the tables if they are missing. Returns a number that differs between their installations.
-async fn install(connection: &mut Connection) -> Result<u64, StoreError> {
-    let id = connection.install(LOG, include_str!("postgres/schema.sql"), format::FORMAT).await?;
+async fn install(database: &Database, connection: &mut Connection) -> Result<u64, StoreError> {
+    let id = database
+        .install(connection, LOG, include_str!("postgres/schema.sql"), format::FORMAT)
+        .await?;
     Ok(purlin_core::Fnv1a::hash(id.as_bytes()))
 }
 

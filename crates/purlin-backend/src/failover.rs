@@ -7,9 +7,9 @@ use purlin_host::{BackupError, Host};
 
 /// For each part, the start of the restore and the history in which this node has written its last page.
 #[derive(Debug, Default)]
-pub struct Continuity(Mutex<BTreeMap<String, (u64, u64)>>);
+pub struct FailoverCheck(Mutex<BTreeMap<String, (u64, u64)>>);
 
-impl Continuity {
+impl FailoverCheck {
     /// Records that the next page of `part` goes to the store with `history`.
     ///
     /// # Errors
