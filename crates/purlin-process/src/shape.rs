@@ -8,7 +8,7 @@
 //! - `tree`: the description of a type; `probe`: obtains it from `Deserialize`; `compare`: finds conflicts
 //! - `positional`: postcard, and its translation to names; `named`: the encoding with names
 //! - `signature`: the shapes that this process knows; `trailer`: writes and reads a value with its fingerprint
-//! - `portable`: the same with the whole description
+//! - `portable`: the same with the whole description; `stored`: with the description apart
 
 mod compare;
 mod named;
@@ -16,6 +16,7 @@ pub mod portable;
 mod positional;
 pub(crate) mod probe;
 mod signature;
+pub mod stored;
 #[cfg(test)]
 mod tests;
 mod trailer;

@@ -31,7 +31,7 @@ impl ChildInfo {
         Self {
             id: Arc::clone(id),
             kind: Arc::clone(&spec.kind),
-            args: spec.args.clone(),
+            args: spec.plain_args(),
             options: Arc::clone(&spec.options),
             place: placement.cloned(),
         }

@@ -181,9 +181,17 @@ impl Supervisor {
     ) -> Result<Child<K::Server>, StartChildError> {
         let args = kind::encode_args::<K>(args)?;
         let id: Arc<str> = id.into();
-        let spec = Spec { kind: K::NAME.into(), args, options: Arc::new(options) };
-        self.start_spec(&id, Arc::new(spec), NodeChoice::Strategy).await?;
-        Ok(self.child_of(id, None))
+        let spec = Arc::new(Spec { kind: K::NAME.into(), args, options: Arc::new(options) });
+        match self.start_spec(&id, Arc::clone(&spec), NodeChoice::Strategy).await {
+            Err(StartChildError::Exists { id, same: false }) => {
+                let same = self.shell.spec_of(&id).is_some_and(|known| {
+                    (&known.kind, &known.options) == (&spec.kind, &spec.options)
+                        && kind::has_args::<K>(&known.args, &spec.args)
+                });
+                Err(StartChildError::Exists { id, same })
+            }
+            started => started.map(|_| self.child_of(id, None)),
+        }
     }
 
     /// Like [`Supervisor::start_child`], but succeeds if a child with the same arguments and

@@ -12,13 +12,16 @@ use purlin_core::error::panic_message;
 use purlin_core::postcard;
 use purlin_process::{
     AnyProcess, CallError, ExitReason, Processes, RemoteServer, Server, SpawnError, SpawnOptions,
-    shape::{Signature, Trailer, portable, write_postcard},
+    shape::{self, Signature, Trailer, portable, stored, write_postcard},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::sync::oneshot;
 
 /// Maximum length of a kind's name, in bytes.
 pub const KIND_BYTES_MAX: usize = 255;
+
+/// The limit of a child's arguments together with their names. Larger ones are stored without them.
+const DESCRIBED_BYTES_MAX: usize = purlin_replica::VALUE_BYTES_MAX / 2;
 
 /// The fencing token of one start of a child. It exceeds every earlier token of the same id known
 /// to the starting node, even if the child was removed and recreated.
@@ -99,7 +102,8 @@ pub trait Kind: Send + Sync + 'static {
     /// The server that a child of this kind runs.
     type Server: RemoteServer;
     /// The start arguments. They are stored and decoded at every start, possibly by another
-    /// release. Only append fields, and only fields that an older release can ignore.
+    /// release. Fields and variants are matched by name. An older release ignores appended fields,
+    /// and refuses any other part that it would lose or change.
     type Args: Serialize + DeserializeOwned + Send + 'static;
     /// The state passed to the next process when a child moves. Use `()` for none.
     ///
@@ -484,21 +488,29 @@ fn check_size(state: &impl Serialize, max: usize) -> Result<(), HandoffError> {
 }
 
 fn decode<K: Kind>(bytes: &[u8]) -> Result<K::Args, KindError> {
-    // Ignore trailing bytes, so that later releases can append fields.
-    match postcard::take_from_bytes::<K::Args>(bytes) {
-        Ok((args, _)) => Ok(args),
-        Err(error) => Err(KindError::Args { kind: K::NAME.to_owned(), reason: error.to_string() }),
-    }
+    stored::read(bytes).map_err(args_error::<K>)
 }
 
-/// Encodes the arguments of a child.
+fn args_error<K: Kind>(error: impl fmt::Display) -> KindError {
+    KindError::Args { kind: K::NAME.to_owned(), reason: error.to_string() }
+}
+
+/// Whether `known`, which another release may have encoded, are the arguments `own`.
+pub(crate) fn has_args<K: Kind>(known: &[u8], own: &[u8]) -> bool {
+    decode::<K>(known).and_then(|args| encode_args::<K>(&args)).is_ok_and(|it| it == own)
+}
+
+/// Encodes the arguments of a child, with the fingerprint of their type.
 ///
 /// # Errors
 /// [`KindError::Args`] if encoding fails.
 pub(crate) fn encode_args<K: Kind>(args: &K::Args) -> Result<Bytes, KindError> {
-    postcard::to_vec(args)
-        .map(Bytes::from)
-        .map_err(|error| KindError::Args { kind: K::NAME.to_owned(), reason: error.to_string() })
+    let mut bytes = Vec::new();
+    shape::write(args, Signature::of::<K::Args, ()>(), &mut bytes).map_err(args_error::<K>)?;
+    if bytes.len() > DESCRIBED_BYTES_MAX {
+        bytes = postcard::to_vec(args).map_err(args_error::<K>)?;
+    }
+    Ok(bytes.into())
 }
 
 #[doc(hidden)]
@@ -516,6 +528,7 @@ mod tests {
     use purlin_process::{Context, Envelope, Inbound, MessageKind, Undelivered};
 
     use super::*;
+    use crate::record::{Spec, SpecReader};
 
     struct Table;
 
@@ -606,6 +619,90 @@ mod tests {
         fn args(&self, (): (), _: StartContext<T>) -> Result<(), KindError> {
             Ok(())
         }
+    }
+
+    struct Takes<T>(std::marker::PhantomData<fn() -> T>);
+
+    impl<T: Serialize + DeserializeOwned + Send + 'static> Kind for Takes<T> {
+        const NAME: &'static str = "takes";
+        type Server = Table;
+        type Args = T;
+        type State = ();
+
+        fn args(&self, _: T, _: StartContext<()>) -> Result<(), KindError> {
+            Ok(())
+        }
+    }
+
+    fn record_of<T: Serialize + DeserializeOwned + Send + 'static>(args: &T) -> Bytes {
+        let args = encode_args::<Takes<T>>(args).unwrap();
+        Spec { kind: "takes".into(), args, options: Arc::default() }.to_bytes()
+    }
+
+    fn args_in<T: Serialize + DeserializeOwned + Send + 'static>(
+        record: &Bytes,
+    ) -> Result<T, KindError> {
+        decode::<Takes<T>>(&SpecReader::default().read_described(record).unwrap().args)
+    }
+
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Room<N> {
+        seats: N,
+        floor: u32,
+    }
+
+    #[test]
+    fn arguments_keep_their_meaning_in_another_release_or_are_refused() {
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        struct Reordered {
+            floor: u32,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            name: Option<String>,
+            seats: u32,
+        }
+        let record = record_of(&Room { seats: 501_u32, floor: 2 });
+        assert_eq!(args_in(&record), Ok(Room { seats: 501_i64, floor: 2 }));
+        assert!(args_in::<Room<u8>>(&record).unwrap_err().to_string().contains("Room.seats"));
+        let reordered =
+            |name: Option<&str>| Reordered { floor: 2, name: name.map(Into::into), seats: 501 };
+        assert_eq!(args_in(&record), Ok(reordered(None)));
+        assert_eq!(args_in(&record_of(&reordered(None))), Ok(reordered(None)));
+        let lost = args_in::<Room<u32>>(&record_of(&reordered(Some("blue"))));
+        assert!(lost.unwrap_err().to_string().contains("name"));
+    }
+
+    #[test]
+    fn an_older_release_ignores_only_the_fields_at_the_very_end_of_the_arguments() {
+        #[derive(Serialize, Deserialize)]
+        struct Longer {
+            seats: u32,
+            floor: u32,
+            name: String,
+        }
+        let longer = || Longer { seats: 501, floor: 2, name: "blue".to_owned() };
+        assert_eq!(
+            args_in(&record_of(&(7_u8, longer()))),
+            Ok((7_u8, Room { seats: 501_u32, floor: 2 }))
+        );
+        args_in::<(Room<u32>, u8)>(&record_of(&(longer(), 7_u8))).unwrap_err();
+    }
+
+    #[test]
+    fn release_0_1_2_finds_its_own_bytes_in_described_arguments() {
+        let room = Room { seats: 501_u32, floor: 2 };
+        let earlier = SpecReader::default().read(&record_of(&room)).unwrap();
+        assert_eq!(earlier.args, postcard::to_vec(&room).unwrap());
+        assert_eq!(args_in(&earlier.to_bytes()), Ok(room));
+    }
+
+    #[test]
+    fn arguments_of_two_releases_are_compared_by_their_meaning() {
+        let known = encode_args::<Takes<_>>(&Room { seats: 2_u32, floor: 2 }).unwrap();
+        let is_same = |seats: i32| {
+            let own = encode_args::<Takes<_>>(&Room { seats, floor: 2 }).unwrap();
+            stored::is_same(&known, &own) || has_args::<Takes<Room<i32>>>(&known, &own)
+        };
+        assert_eq!([1, 2].map(is_same), [false, true]);
     }
 
     #[test]

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use purlin_core::postcard;
 use purlin_core::{HlcTimestamp, NodeId, NodeName};
 use purlin_names::row::{KEY_BYTES_MAX, SCOPE_BYTES_MAX};
-use purlin_process::{Backoff, Intensity, ProcessId, Restart};
+use purlin_process::{Backoff, Intensity, ProcessId, Restart, shape::stored};
 use purlin_replica::VALUE_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
@@ -384,9 +384,8 @@ impl SpecHeader {
         }
     }
 
-    fn read(bytes: &[u8]) -> Result<(Arc<str>, Arc<ChildOptions>), RecordError> {
-        // Ignore trailing bytes, so that later releases can append fields.
-        let (head, _) =
+    fn read(bytes: &[u8]) -> Result<Head, RecordError> {
+        let (head, rest) =
             postcard::take_from_bytes::<Self>(bytes).map_err(|_why| RecordError::Undecodable)?;
         let constraints = head.wish.unwrap_or_default();
         if head.kind.len() > KIND_BYTES_MAX || constraints.check().is_err() {
@@ -405,14 +404,24 @@ impl SpecHeader {
             stays: head.stays,
             idle_for: head.idle_for,
         };
-        Ok((head.kind, Arc::new(options)))
+        // Ignore trailing bytes, so that later releases can append fields.
+        let description = postcard::take_from_bytes::<&[u8]>(rest).map_or(&[][..], |it| it.0);
+        Ok(Head { kind: head.kind, options: Arc::new(options), description: description.into() })
     }
+}
+
+/// A decoded [`SpecHeader`], and the description of the arguments that follows it since release 0.1.3.
+#[derive(Debug, Clone)]
+struct Head {
+    kind: Arc<str>,
+    options: Arc<ChildOptions>,
+    description: Arc<[u8]>,
 }
 
 /// Decodes specs and interns their kinds and options.
 #[derive(Debug, Default)]
 pub struct SpecReader {
-    heads: BTreeMap<Bytes, (Arc<str>, Arc<ChildOptions>)>,
+    heads: BTreeMap<Bytes, Head>,
 }
 
 impl SpecReader {
@@ -421,6 +430,16 @@ impl SpecReader {
     /// # Errors
     /// [`RecordError`].
     pub fn read(&mut self, value: &Bytes) -> Result<Spec, RecordError> {
+        self.split(value).map(|(Head { kind, options, .. }, args)| Spec { kind, args, options })
+    }
+
+    /// As [`SpecReader::read`], but described arguments end with the fingerprint of their type.
+    pub(crate) fn read_described(&mut self, value: &Bytes) -> Result<Spec, RecordError> {
+        let (Head { kind, options, description }, plain) = self.split(value)?;
+        Ok(Spec { kind, args: stored::join(&plain, &description).map_or(plain, shrink), options })
+    }
+
+    fn split(&mut self, value: &Bytes) -> Result<(Head, Bytes), RecordError> {
         let (&version, rest) = value.split_first().ok_or(RecordError::Undecodable)?;
         if version != VERSION {
             return Err(RecordError::Version(version));
@@ -433,31 +452,45 @@ impl SpecReader {
         if args.len() > ARGS_BYTES_MAX {
             return Err(RecordError::Undecodable);
         }
-        if let Some((kind, options)) = self.heads.get(head) {
-            return Ok(Spec { kind: Arc::clone(kind), args, options: Arc::clone(options) });
+        if let Some(known) = self.heads.get(head) {
+            return Ok((known.clone(), args));
         }
-        let (kind, options) = SpecHeader::read(head)?;
+        let decoded = SpecHeader::read(head)?;
         if self.heads.len() >= INTERNED_MAX {
-            self.heads.retain(|_, (_, options)| Arc::strong_count(options) > 1);
+            self.heads.retain(|_, known| Arc::strong_count(&known.options) > 1);
         }
         if self.heads.len() < INTERNED_MAX {
-            let known = (Arc::clone(&kind), Arc::clone(&options));
-            self.heads.insert(Bytes::copy_from_slice(head), known);
+            self.heads.insert(Bytes::copy_from_slice(head), decoded.clone());
         }
-        Ok(Spec { kind, args, options })
+        Ok((decoded, args))
     }
 }
 
 impl Spec {
+    /// Returns the arguments without the fingerprint of their type.
+    pub(crate) fn plain_args(&self) -> Bytes {
+        self.args.slice(..stored::plain(&self.args).len())
+    }
+
+    /// Whether the specs are equal, also if an earlier release has dropped the description of one.
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        (&self.kind, &self.options) == (&other.kind, &other.options)
+            && stored::is_same(&self.args, &other.args)
+    }
+
     /// Encodes the spec.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
         let mut bytes = vec![VERSION, 0, 0, 0, 0];
         bytes = postcard::to_extend(&SpecHeader::of(self), bytes)
             .expect("encoding plain data into a vector cannot fail");
+        let description = stored::description(&self.args);
+        if !description.is_empty() {
+            bytes = postcard::to_extend(&description, bytes).expect("bytes are plain data");
+        }
         let len = u32::try_from(bytes.len() - 5).expect("constraints and kind are bounded");
         bytes[1..5].copy_from_slice(&len.to_le_bytes());
-        bytes.extend_from_slice(&self.args);
+        bytes.extend_from_slice(stored::plain(&self.args));
         shrink(bytes)
     }
 }
@@ -642,7 +675,7 @@ mod tests {
             drop(RecordKey::from_bytes(&key));
             let framed: Bytes = [VERSION].into_iter().chain(bytes.iter().copied()).collect();
             for bytes in [Bytes::from(bytes), framed] {
-                drop(SpecReader::default().read(&bytes));
+                drop(SpecReader::default().read_described(&bytes));
                 drop(decode_placement(&bytes));
                 drop(Host::read(&bytes));
             }

@@ -80,7 +80,7 @@ impl Core {
         let Some((spec, Some(placement))) = self.child(id) else { return false };
         let is_stopped =
             matches!(placement.state, PlacementState::Quarantined | PlacementState::Interrupted);
-        **spec == *request.spec && (is_stopped || self.runs_elsewhere(id))
+        spec.is_same(&request.spec) && (is_stopped || self.runs_elsewhere(id))
     }
 
     pub(super) fn is_slow(&self, node: &NodeId) -> bool {

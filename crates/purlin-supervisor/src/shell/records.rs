@@ -134,7 +134,9 @@ impl Shell {
         match key {
             RecordKey::Spec(_, id) => {
                 let spec = match written {
-                    Some((version, value)) => Some((version, Arc::new(state.reader.read(value)?))),
+                    Some((version, value)) => {
+                        Some((version, Arc::new(state.reader.read_described(value)?)))
+                    }
                     None => None,
                 };
                 self.step_locked(service, state, Input::Child(id, ChildInput::SpecChanged(spec)));

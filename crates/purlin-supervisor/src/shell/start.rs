@@ -36,6 +36,11 @@ pub(crate) enum NodeChoice {
 }
 
 impl Shell {
+    /// Returns the spec of the child `id`, as this node knows it.
+    pub(crate) fn spec_of(&self, id: &str) -> Option<Arc<Spec>> {
+        self.state.lock().core.child(id).map(|(spec, _)| Arc::clone(spec))
+    }
+
     /// Writes the child's spec and asks a node to start it.
     pub(crate) async fn start_child(
         self: &Arc<Self>,
@@ -51,8 +56,9 @@ impl Shell {
         authorizer
             .check(&service.me.name, Action::Use(BuiltIn::Programs))
             .map_err(KindError::refused)?;
-        if spec.args.len() > ARGS_BYTES_MAX {
-            return Err(StartChildError::ArgsTooLarge { bytes: spec.args.len() });
+        let bytes = spec.plain_args().len();
+        if bytes > ARGS_BYTES_MAX {
+            return Err(StartChildError::ArgsTooLarge { bytes });
         }
         let (children_max, within) = {
             let config = self.config.read();
@@ -61,7 +67,7 @@ impl Shell {
         let (spec, version, fence, first) = {
             let mut state = self.state.lock();
             if let Some((known, _)) = state.core.child(id) {
-                let same = **known == *spec;
+                let same = known.is_same(&spec);
                 return Err(StartChildError::Exists { id: id.to_string(), same });
             }
             match state.core.gate() {
@@ -86,7 +92,7 @@ impl Shell {
             let key = RecordKey::Spec(Arc::clone(&self.name), Arc::clone(id)).to_bytes();
             let value = spec.to_bytes();
             // Decode the spec again to intern the kind and options that many children share.
-            let spec = state.reader.read(&value).map_or(spec, Arc::new);
+            let spec = state.reader.read_described(&value).map_or(spec, Arc::new);
             service.records.check_open()?;
             let version = service.records.put(key, value, None)?;
             let known = Some((version, Arc::clone(&spec)));

@@ -195,7 +195,12 @@ impl Service {
         tokio::task::yield_now().await;
         let malformed = |text: &dyn fmt::Display| StartRejection::Malformed(text.to_string());
         let shell = self.shell(&wire.supervisor).map_err(|error| malformed(&error))?;
-        let spec = shell.state.lock().reader.read(&wire.spec).map_err(|error| malformed(&error))?;
+        let spec = shell
+            .state
+            .lock()
+            .reader
+            .read_described(&wire.spec)
+            .map_err(|error| malformed(&error))?;
         let request = StartRequest {
             version: wire.version,
             spec: Arc::new(spec),
