@@ -16,6 +16,7 @@ use purlin_work::{Backoff, Job, JobError, Work, engine::Json};
 use serde_json::json;
 
 use crate::{
+    applied::Applied,
     command::{self, Command},
     json,
     long_output::LongOutput,
@@ -41,6 +42,7 @@ pub struct Host {
     pub(crate) work: Work,
     pub(crate) pubsub: PubSub,
     pub(crate) runners: Runners,
+    pub(crate) applied: Applied,
     #[cfg(feature = "events")]
     pub(crate) events: Option<purlin_events::EventStore>,
 }
@@ -53,6 +55,7 @@ impl Host {
             work,
             pubsub,
             runners: Runners::default(),
+            applied: Applied::default(),
             #[cfg(feature = "events")]
             events: None,
         }

@@ -59,6 +59,8 @@ pub struct WorkFile {
     #[cfg(feature = "pipelines")]
     pub(crate) pipelines: Vec<crate::pipeline::Definition>,
     encrypted: Vec<String>,
+    /// The hash of the text.
+    pub(crate) digest: u64,
 }
 
 #[derive(Debug)]
@@ -105,6 +107,7 @@ impl WorkFile {
             FileError(format!("line {line}: {}", error.message()))
         })?;
         let (root, mut file) = (Table::root(&entries), Self::default());
+        file.digest = purlin_core::Fnv1a::hash(text.as_bytes());
         root.allow(&[&["queues", "jobs", "workflows", "cron", "triggers", "pipelines"]])?;
         for (name, table) in root.named_tables("queues")? {
             file.queues.push(parse_queue(name, &table)?);
@@ -183,7 +186,7 @@ impl WorkFile {
     /// `host` does not run commands although the file has some, or a trigger cannot subscribe. A file
     /// with pipelines is refused, because only the setting `work.file` starts them.
     pub fn serve(mut self, host: Host) -> Result<BoxFuture<'static, ()>, FileError> {
-        let Host { work, pubsub, runners, .. } = host;
+        let Host { work, pubsub, runners, applied, .. } = host;
         if self.has_commands() && runners.exec.is_none() {
             return Err(FileError("the file has commands, but the host runs none".to_owned()));
         }
@@ -206,7 +209,7 @@ impl WorkFile {
             all.push((trigger.target.kind.clone(), trigger.follow(store, work.clone())));
             Ok(all)
         })?;
-        Ok(Box::pin(registration::serve(self, work, Arc::new(runners), triggers)))
+        Ok(Box::pin(registration::serve(self, work, Arc::new(runners), triggers, applied)))
     }
 
     fn parse_cron(

@@ -16,6 +16,7 @@
 #![cfg(unix)]
 
 mod action;
+mod applied;
 mod capability;
 mod command;
 mod file;

@@ -13,6 +13,7 @@ use tokio::time::sleep;
 use crate::{
     WorkFile,
     action::{self, Action, Failure, Runners},
+    applied::Applied,
     file::{CRON_PREFIX, CronEntry, Queue},
 };
 
@@ -23,6 +24,8 @@ const REFUSED_RETRY_DELAY: Duration = Duration::from_secs(60);
 struct Registration {
     work: Work,
     runners: Arc<Runners>,
+    /// After a repeat of the same file, the stored limits and cron entries stay, because they may be newer.
+    applied: Applied,
     /// The names of the entries that are stored.
     stored: BTreeSet<String>,
     /// Whether the store has refused an entry in this pass.
@@ -37,6 +40,7 @@ pub(crate) async fn serve(
     work: Work,
     runners: Arc<Runners>,
     triggers: Vec<(String, BoxFuture<'static, ()>)>,
+    applied: Applied,
 ) {
     let (kinds, registered) = watch::channel(BTreeSet::new());
     let mut tasks = Vec::new();
@@ -50,7 +54,8 @@ pub(crate) async fn serve(
         });
     }
     let (stored, mut recoveries) = (BTreeSet::new(), work.recoveries());
-    let mut registration = Registration { work, runners, stored, has_refusal: false, kinds };
+    let mut registration =
+        Registration { work, runners, applied, stored, has_refusal: false, kinds };
     let register = async {
         loop {
             let passed = Box::pin(registration.pass(&file)).await;
@@ -59,11 +64,15 @@ pub(crate) async fn serve(
             });
             registration.work.alarms().set(ALARM, "", text);
             match passed {
-                Ok(()) if !registration.has_refusal => match recoveries.changed().await {
+                Ok(()) if !registration.has_refusal => {
+                    registration.applied.record().await;
+                    if recoveries.changed().await.is_err() {
+                        break;
+                    }
                     // The store may have lost entries.
-                    Ok(()) => registration.stored.clear(),
-                    Err(_) => break,
-                },
+                    registration.stored.clear();
+                    registration.applied.is_repeat = false;
+                }
                 Ok(()) => sleep(REFUSED_RETRY_DELAY).await,
                 Err(_) => sleep(RETRY_DELAY).await,
             }
@@ -78,13 +87,21 @@ impl Registration {
         let (work, runners) = (self.work.clone(), Arc::clone(&self.runners));
         self.has_refusal = false;
         // The limits come first, and no job starts without those of its queue.
-        let mut blocked = Vec::new();
+        let (mut blocked, is_repeat) = (Vec::new(), self.applied.is_repeat);
         for queue in &file.queues {
-            if !self.store(format!("queues.{}", queue.name), store_queue(&work, queue)).await? {
+            if !self
+                .store(format!("queues.{}", queue.name), store_queue(&work, queue, is_repeat))
+                .await?
+            {
                 blocked.push(queue.name.as_str());
             }
         }
-        self.store("cron".to_owned(), remove_stale_cron(&work, file)).await?;
+        let mut kept_cron = Vec::new();
+        if is_repeat {
+            kept_cron.extend(work.cron_entries().await?.into_iter().map(|it| it.name));
+        } else {
+            self.store("cron".to_owned(), remove_stale_cron(&work, file)).await?;
+        }
         let jobs = file.jobs.iter().filter(|(kind, _)| !blocked.contains(&kind.queue_name()));
         let jobs: Vec<_> = jobs.collect();
         // One registration for all jobs is faster. Only a refusal needs one for each.
@@ -111,7 +128,7 @@ impl Registration {
         }
         for CronEntry { name, kind, cron } in &file.cron {
             let is_registered = self.kinds.borrow().contains(kind);
-            if is_registered {
+            if is_registered && !kept_cron.contains(name) {
                 let entry = name.replacen(CRON_PREFIX, "cron.", 1);
                 self.store(entry, work.put_cron(cron.clone())).await?;
             }
@@ -151,9 +168,12 @@ impl Registration {
     }
 }
 
-async fn store_queue(work: &Work, queue: &Queue) -> Result<(), WorkError> {
+async fn store_queue(work: &Work, queue: &Queue, is_repeat: bool) -> Result<(), WorkError> {
     let Queue { name, at_once, changes } = queue;
-    work.queue(name).declare(changes).await?;
+    let queue = work.queue(name);
+    if !is_repeat || queue.status().await?.declared.is_none_or(|it| it.is_empty()) {
+        queue.declare(changes).await?;
+    }
     match at_once {
         Some(at_once) => work.register(Worker::new().at_once(name, *at_once)).await,
         None => Ok(()),

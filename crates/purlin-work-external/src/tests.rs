@@ -365,6 +365,31 @@ async fn the_arguments_of_a_cron_entry_keep_their_digits() {
     assert_eq!(jobs[0].args.as_str(), r#"{"v":[1.10,10.5e3,16,-1]}"#);
 }
 
+/// Starts a node with `text` on the data dir `dir`, and returns the limit of its queue and the number of cron entries.
+async fn start_with(work: &TestWork, dir: &Path, text: &str) -> (Option<u32>, usize) {
+    let data = Arc::new(purlin_host::DataDir::open(purlin_store::RealDisk::shared(), dir).unwrap());
+    let (file, id) = (parse(text).unwrap(), NodeId::new("n1".parse().unwrap(), Incarnation(1)));
+    let pubsub = PubSub::on_one_node(id, Limits::default(), Arc::clone(work.clock()));
+    let mut host = Host::new(purlin_work::Work::clone(work), pubsub);
+    host.applied = crate::applied::Applied::read(&data, file.digest, 0);
+    // The paused clock advances only when the registration has nothing left to do.
+    tokio::time::timeout(Duration::from_secs(1), file.serve(host).unwrap()).await.unwrap_err();
+    let limit = work.queue("mail").status().await.unwrap().settings.global_limit;
+    (limit, work.cron_entries().await.unwrap().len())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restart_with_the_same_file_does_not_undo_a_newer_one_but_a_rollback_does() {
+    let old = "queues.mail.limit = 1\njobs.a.url = 'http://a.test'";
+    let new = old.replace("= 1", "= 2") + "\ncron.c = {schedule = '@daily', job = 'a'}";
+    let (work, [first, second]) =
+        (TestWork::live(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+    assert_eq!(start_with(&work, first.path(), old).await, (Some(1), 0));
+    assert_eq!(start_with(&work, second.path(), &new).await, (Some(2), 1));
+    assert_eq!(start_with(&work, first.path(), old).await, (Some(2), 1));
+    assert_eq!(start_with(&work, second.path(), old).await, (Some(1), 0));
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_trigger_keeps_its_messages_while_the_queue_drains() {
     let (work, id) = (TestWork::live(), NodeId::new("n1".parse().unwrap(), Incarnation(1)));
