@@ -50,11 +50,6 @@ impl fmt::Display for StoreKind {
 }
 
 impl StoreSpec {
-    /// Returns the name of the file of the store's [`Record`](crate::Record).
-    pub(crate) fn record_file(&self) -> String {
-        format!("{}_store", self.section)
-    }
-
     /// Resolves the key `store`, and adds its conflicts with other keys to `problems`.
     pub fn choose(&self, settings: &Settings, problems: &mut Vec<Problem>) -> StoreKind {
         let (key, url_key) = (self.key(), format!("{}.postgres_url_file", self.section));

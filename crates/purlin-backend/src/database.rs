@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::url::Target;
 pub use self::{
+    loss::StoreTables,
     snapshot::Snapshot,
     timeline::Timeline,
     url::{DatabaseUrl, postgres_options},
@@ -132,7 +133,7 @@ impl Database {
         Box::pin(check.run(connection)).await
     }
 
-    /// As [`Connection::install`], for the table of [`DatabaseUrl::refusing_loss`].
+    /// As [`Connection::install`], for a store of [`DatabaseUrl::refusing_loss`].
     #[purlin_macros::compiled_once]
     pub async fn install(
         &self,

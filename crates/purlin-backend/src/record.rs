@@ -40,7 +40,7 @@ impl Record {
     /// # Errors
     /// The record is unreadable, or names a store other than `store`.
     pub fn read(host: &Host, spec: &StoreSpec, store: StoreKind) -> Result<Self, Problem> {
-        let (data, file) = (host.data_dir().ok().cloned(), spec.record_file());
+        let (data, file) = (host.data_dir().ok().cloned(), format!("{}_store", spec.section));
         let founders = data.as_ref().map_or(Ok(None), |data| read(data, &file, spec, store));
         let founders = founders.map_err(|why| host.settings().problem(&spec.key(), why))?;
         Ok(Self { data, spec: *spec, file, writing: Arc::default(), store, founders })

@@ -202,7 +202,9 @@ fn database(settings: &Settings, host: Option<&Host>) -> Result<Option<Source>, 
         return Ok(None);
     };
     if let Some(host) = host {
-        url = url.refusing_loss(host, &STORE, "events", crate::postgres::TABLE);
+        let (part, tables) = ("events", crate::postgres::TABLES);
+        url = url
+            .refusing_loss(host, purlin_backend::database::StoreTables { part, key: URL, tables });
     }
     let pool = crate::postgres::Pool::new(url, settings.count("events.postgres_connections"));
     Ok(Some(Source::Postgres(Arc::new(pool.map_err(|error| settings.problem(URL, error))?))))

@@ -34,7 +34,8 @@ use crate::{
 };
 
 const FORMAT: u8 = 1;
-pub(crate) const TABLE: &str = "purlin_events";
+pub(crate) const TABLES: &[&str] =
+    &["purlin_events", "purlin_event_scopes", "purlin_event_streams", "purlin_event_records"];
 const SCHEMA: &str = include_str!("postgres/schema.sql");
 /// The name of the database's snapshot in a cut. No Raft group has this name.
 pub(crate) const SNAPSHOT: &str = "purlin.events (PostgreSQL)";

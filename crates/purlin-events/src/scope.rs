@@ -86,7 +86,11 @@ impl Scope {
         self.0.runtime.check_not_restoring(self.name())?;
         match self.0.backend.get() {
             Some(backend) => Ok(backend),
-            None => Ok(self.0.backend.forward(|it| Box::pin(async move { Ok(it) })).await?),
+            None => {
+                let backend = self.0.backend.forward(|it| Box::pin(async move { Ok(it) })).await?;
+                // A restore may have begun during the wait.
+                Ok(self.0.runtime.check_not_restoring(self.name()).map(|()| backend)?)
+            }
         }
     }
 

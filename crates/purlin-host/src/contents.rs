@@ -97,6 +97,14 @@ impl Tally {
         count_missing(&self.listed, &mut restored.listed)
     }
 
+    /// Counts the required items that `other` has too, but not as required.
+    pub fn optional_in(&self, other: &mut Self) -> u64 {
+        other.listed.sort_unstable();
+        let has = |item| other.listed.binary_search(&item).is_ok();
+        let is_optional = |it: &&(u64, bool)| it.1 && has((it.0, false)) && !has((it.0, true));
+        self.listed.iter().filter(is_optional).count() as u64
+    }
+
     /// As [`Tally::missing_from`], for the items of [`Tally::list_detail`].
     pub fn details_missing_from(&self, restored: &mut Self) -> u64 {
         count_missing(&self.details, &mut restored.details)

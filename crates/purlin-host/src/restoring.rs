@@ -66,6 +66,8 @@ pub struct Record {
     /// When each kind of part was last restored, as a Unix time in microseconds. It outlasts the restore, because
     /// a store that the backup lacks must count from there.
     pub restored_at: BTreeMap<String, u64>,
+    /// Numbers by which the members notice that a database is lost. Each only grows, whatever the version of its record.
+    pub marks: BTreeMap<String, u64>,
 }
 
 impl Record {
@@ -91,8 +93,10 @@ impl Record {
             let value = value.replace(char::is_control, " ");
             writeln!(text, "{name} {value}").expect("a string accepts any write");
         }
-        for (kind, at_us) in &self.restored_at {
-            writeln!(text, "restored {kind} {at_us}").expect("a string accepts any write");
+        for (name, all) in [("restored", &self.restored_at), ("mark", &self.marks)] {
+            for (key, number) in all {
+                writeln!(text, "{name} {key} {number}").expect("a string accepts any write");
+            }
         }
         text
     }
@@ -119,9 +123,11 @@ impl Record {
                 "selected" => record.selected.push(value.to_owned()),
                 "merged" => record.merged.push(value.to_owned()),
                 "importer" => record.importer = Some(value.to_owned()),
-                "restored" => {
-                    let (kind, at_us) = value.split_once(' ')?;
-                    record.restored_at.insert(kind.to_owned(), at_us.parse().ok()?);
+                "restored" | "mark" => {
+                    let (key, number) = value.split_once(' ')?;
+                    let all =
+                        if name == "mark" { &mut record.marks } else { &mut record.restored_at };
+                    all.insert(key.to_owned(), number.parse().ok()?);
                 }
                 _ => {}
             }
@@ -131,7 +137,19 @@ impl Record {
 
     /// Lets the store of `part` begin empty on the nodes that have found it lost.
     pub fn accept_loss(&mut self, part: &str, now_us: u64) {
-        self.restored_at.insert(loss_key(part), now_us);
+        self.marks.insert(loss_key(part), now_us);
+    }
+
+    /// Returns the newer record, with the greater of each mark.
+    #[cfg(any(test, feature = "cluster"))]
+    fn merged_with(self, other: Self) -> Self {
+        let (mut newer, older) =
+            if other.version > self.version { (other, self) } else { (self, other) };
+        for (name, number) in older.marks {
+            let own = newer.marks.entry(name).or_default();
+            *own = number.max(*own);
+        }
+        newer
     }
 
     /// Whether the background work of `part` must wait.
@@ -155,6 +173,15 @@ impl Record {
 
 fn loss_key(part: &str) -> String {
     format!("{part}/lost")
+}
+
+#[cfg(not(feature = "cluster"))]
+#[doc(hidden)]
+impl crate::Host {
+    /// Does nothing, because a node without a cluster has no restore.
+    pub fn raise_marks(&self, _: impl Iterator<Item = (String, u64)>) -> std::future::Ready<()> {
+        std::future::ready(())
+    }
 }
 
 /// One node's copy of the record. Cheap to clone.
@@ -203,6 +230,12 @@ impl Restoring {
         self.0.record.borrow().restored_at.get(kind).copied()
     }
 
+    /// Returns one of [`Record::marks`].
+    #[must_use]
+    pub fn mark(&self, name: &str) -> Option<u64> {
+        self.0.record.borrow().marks.get(name).copied()
+    }
+
     /// Whether the parts of `kind` had data before the unfinished restore.
     #[must_use]
     pub fn is_merged(&self, kind: &str) -> bool {
@@ -213,8 +246,8 @@ impl Restoring {
     /// is filling it or the operator has accepted the loss.
     #[must_use]
     pub fn report_loss(&self, part: &'static str) -> bool {
-        let accepted_at = self.restored_at(&loss_key(part));
-        let is_filled = |it: Record| !it.is_paused && it.pending.may_have(part);
+        let accepted_at = self.mark(&loss_key(part));
+        let is_filled = |it: Record| !it.is_paused && Some(it.began_at) == accepted_at;
         *self.0.lost.lock().entry(part).or_insert(accepted_at) != accepted_at
             || self.unfinished().is_some_and(is_filled)
     }
@@ -283,14 +316,24 @@ mod tests {
             importer: Some("n2".to_owned()),
             began_at: 4,
             restored_at: [("jobs".to_owned(), 9)].into(),
+            marks: [("jobs/used".to_owned(), 2)].into(),
         }
     }
 
     #[test]
     fn the_encoding_of_the_record_is_fixed() {
         let text = "1\nversion 5\npages 3\nbegan 4\nholds yes\nid 7f\ndescription the backup of a\nonly events\n\
-                    only tables/a\nskip events/b\nselected events\nmerged keys\nheld jobs\nimporter n2\nrestored jobs 9\n";
+                    only tables/a\nskip events/b\nselected events\nmerged keys\nheld jobs\nimporter n2\nrestored jobs 9\nmark jobs/used 2\n";
         assert_eq!((record().encode().as_str(), Record::decode(text)), (text, Some(record())));
+    }
+
+    #[test]
+    fn an_older_record_adds_only_its_marks() {
+        let mut older = Record::default();
+        older.accept_loss("jobs", 7);
+        let merged = record().merged_with(older.clone());
+        assert_eq!((&*merged.id, merged.marks.len()), ("7f", 2));
+        assert_eq!(older.merged_with(record()), merged);
     }
 
     #[test]

@@ -19,6 +19,7 @@ pub(crate) mod import;
 mod jobs;
 #[cfg(feature = "coordination")]
 mod keys;
+mod loss;
 mod parts;
 #[cfg(feature = "programs")]
 mod programs;
@@ -37,6 +38,7 @@ pub use self::{
 /// Registers the RPC handlers for the backups and restores of other nodes.
 pub(crate) fn register_rpcs(node: &purlin::Node) {
     parts::register_rpc(node);
+    loss::register_rpc(node);
     #[cfg(feature = "work")]
     jobs::register_rpc(node);
 }

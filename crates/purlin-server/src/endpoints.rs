@@ -85,7 +85,7 @@ endpoints! {
         body: Json<RestoreRequest>,
         response: 200 Json<RestoreReport> = "This node is ready for the records",
         errors: [&[
-            (409, "`not_empty`, `partial_node`, `raft_off`, `no_program_host` or `restore_unfinished`"),
+            (409, "`not_empty`, `partial_node`, `raft_off`, `no_program_host`, `store_lost` or `restore_unfinished`"),
             (422, "The request is invalid"),
             (503, "The group `main` has no majority, or has a member of an older release"),
             (504, "The outcome is unknown"),
@@ -118,7 +118,7 @@ endpoints! {
             if_paused: bool,
         },
         response: 200 Json<RestoreState> = "The last state",
-        errors: [&[(409, "`no_restore` or `restore_unfinished`")]],
+        errors: [&[(409, "`no_restore`, `restore_unfinished` or `store_lost`")]],
     }
 
     /// Writes a batch of backup records, replacing values of the same name. Call `/v1/restore` first.

@@ -1,124 +1,97 @@
-//! Keeps a node from using an empty database in place of the one that had its store.
+//! Keeps a cluster from using an empty database in place of the one that had its store.
 //!
-//! Writes to the empty database would conflict with the restore of the lost one. So a node that has seen the tables
-//! does not create them again until the operator has decided. The file `SECTION_postgres` records that it has seen them.
-//! Format 1 is one line: `1 SYSTEM.TIMELINE`, which identifies the server.
+//! Writes to the empty database would conflict with the restore of the lost one. So once a member has seen the tables, none
+//! creates them again until the operator has decided. Marks in the record of restores tell all members.
 
-use std::sync::{Arc, Weak};
+use std::time::Duration;
 
-use purlin_host::{DataDir, Host, restoring::Restoring};
-use purlin_store::disk;
+use purlin_host::{Host, WeakHost};
 use sqlx::Row as _;
-use tokio::sync::Mutex;
 
 use super::{Connection, PREPARE_INSTALL, timeline::WAL_TIMELINE};
-use crate::{StoreError, StoreSpec};
+use crate::StoreError;
 
-const FORMAT: &str = "1 ";
 /// Makes the next reader of the timeline begin a new one, so that no position or id of the lost database repeats.
 const OUTDATE_TIMELINE: &str = "
     INSERT INTO purlin_formats AS known VALUES ('purlin_timeline', 1, 'lost 0')
     ON CONFLICT (name) DO UPDATE SET id = 'lost 0' WHERE known.id LIKE '% 0'";
+/// How long after their creation the tables may be missing on a promoted standby.
+const REPLICATED_WITHIN: Duration = Duration::from_mins(10);
+
+/// A store in PostgreSQL.
+#[derive(Debug, Clone, Copy)]
+pub struct StoreTables {
+    /// The store's name in a backup.
+    pub part: &'static str,
+    /// The setting with its URL.
+    pub key: &'static str,
+    /// Each has an index.
+    pub tables: &'static [&'static str],
+}
 
 #[derive(Debug)]
 pub(super) struct LossCheck {
-    section: &'static str,
-    /// The name of the store in a backup.
-    part: &'static str,
-    table: &'static str,
-    data: Weak<DataDir>,
-    restoring: Restoring,
-    /// The server on which this node has last seen the table. Empty if that server does not identify itself.
-    seen_on: Mutex<Option<String>>,
+    pub(super) store: StoreTables,
+    pub(super) host: WeakHost,
 }
 
-impl LossCheck {
-    pub(super) fn new(
-        host: &Host,
-        spec: &StoreSpec,
-        part: &'static str,
-        table: &'static str,
-    ) -> Self {
-        let (data, section) = (host.data_dir().ok(), spec.section);
-        // A damaged file still shows that the node has seen the table.
-        let read = |name: String| {
-            let data = data?;
-            disk::read(&**data.disk(), &data.path().join(name)).unwrap_or_else(|_| Some(Vec::new()))
-        };
-        // An operator deletes the record of the store to continue without its data.
-        let seen_on = read(spec.record_file()).and_then(|_| read(file(section)));
-        let server = |bytes: Vec<u8>| {
-            String::from_utf8_lossy(&bytes).strip_prefix(FORMAT).unwrap_or("").trim().to_owned()
-        };
-        Self {
-            section,
-            part,
-            table,
-            data: data.map(Arc::downgrade).unwrap_or_default(),
-            restoring: host.restoring().clone(),
-            seen_on: Mutex::new(seen_on.map(server)),
-        }
-    }
+/// The name of the mark that identifies a server, and the number of its timeline.
+type Server = (String, u64);
 
-    /// Fails if the database lacks the table and may not get a new one. No transaction may be open.
+impl LossCheck {
+    /// Fails if the database lacks the tables and may not get new ones. No transaction may be open.
     pub(super) async fn run(&self, connection: &mut Connection) -> Result<(), StoreError> {
-        let Self { section, part, table, .. } = *self;
-        let identify =
-            format!("SELECT system_identifier || '.' || {WAL_TIMELINE} FROM pg_control_system()");
-        let server = connection.unless_refused(&identify).await?;
-        let server = server.map(|row| row.try_get::<String, _>(0)).transpose()?;
-        // Read before the table, which another connection may create and record in between.
-        let seen_on = self.seen_on.lock().await.clone();
-        if connection.is_true(&format!("SELECT to_regclass('{table}') IS NOT NULL")).await? {
-            self.restoring.clear_loss(part);
-            self.record(server.or(seen_on).unwrap_or_default()).await;
+        let StoreTables { part, key, tables } = self.store;
+        let (used, server) = (format!("{part}/used"), identify(connection, part).await?);
+        // Read before the tables, which another connection may create and mark in between.
+        let used_at = self.host.upgrade().and_then(|host| host.restoring().mark(&used));
+        let count = format!(
+            "SELECT count(to_regclass(name)), count(*) FILTER (WHERE EXISTS (SELECT FROM pg_index WHERE indrelid = to_regclass(name)))
+            FROM unnest('{{{}}}'::text[]) AS name",
+            tables.join(",")
+        );
+        let row = connection.transact_row(&count).await?;
+        let (found, indexed): (i64, i64) = (row.try_get(0)?, row.try_get(1)?);
+        let host = self.host.upgrade().ok_or(StoreError::Closed)?;
+        let now_us = host.clock().wall().as_millis() * 1_000;
+        if usize::try_from(indexed) == Ok(tables.len()) {
+            host.restoring().clear_loss(part);
+            host.raise_marks(server.into_iter().chain([(used, used_at.unwrap_or(now_us))])).await;
+            return Ok(());
+        } else if found > indexed {
+            // A dump creates the indexes after it has loaded all rows.
+            let why = format!(
+                "the tables of {part} lack their indexes: wait until the restore of the database has ended"
+            );
+            return Err(StoreError::Unavailable(why));
+        }
+        let Some(used_at) = used_at else { return Ok(()) };
+        let is_new = Duration::from_micros(now_us.saturating_sub(used_at)) < REPLICATED_WITHIN;
+        if is_new && is_promoted(&host, server) && host.restoring().lost().is_empty() {
             return Ok(());
         }
-        // A promoted standby may never have received the tables. It has a new timeline already.
-        if seen_on.is_none_or(|seen_on| server.is_some_and(|it| is_failover(&seen_on, &it))) {
-            return Ok(());
-        }
-        if !self.restoring.report_loss(part) {
+        if !host.restoring().report_loss(part) {
             return Err(StoreError::Unavailable(format!(
-                "the database lacks the {part} that this node has used: correct {section}.postgres_url_file, \
-                 or run `purlin restore FILE --only {part}`, or `purlin restore --abandon` to continue without them"
+                "the database lacks the {part} that this cluster has used: correct {key}, \
+                 or run `purlin restore FILE --only {part} --paused`, or `purlin restore --abandon` to continue without them"
             )));
         }
+        drop(host);
         Ok(connection
             .transact(&format!("{PREPARE_INSTALL}; {OUTDATE_TIMELINE}"))
             .await
             .map(drop)?)
     }
-
-    /// After a failure, as on a full disk, the next start writes the file.
-    async fn record(&self, server: String) {
-        let (line, name) = (format!("{FORMAT}{server}\n"), file(self.section));
-        let mut seen_on = self.seen_on.lock().await;
-        if seen_on.replace(server) != *seen_on
-            && let Some(data) = self.data.upgrade()
-            && let Some(Err(error)) =
-                data.without_blocking(move |it| it.replace(&it.path().join(name), &line)).await
-        {
-            tracing::warn!(%error, "cannot record that the database has the {}", self.part);
-        }
-    }
 }
 
-fn file(section: &str) -> String {
-    format!("{section}_postgres")
+async fn identify(connection: &mut Connection, part: &str) -> sqlx::Result<Option<Server>> {
+    let read = format!("SELECT system_identifier, {WAL_TIMELINE} FROM pg_control_system()");
+    let Some(row) = connection.unless_refused(&read).await? else { return Ok(None) };
+    let (system, timeline): (i64, i64) = (row.try_get(0)?, row.try_get(1)?);
+    Ok(Some((format!("{part}/{system}"), timeline.cast_unsigned())))
 }
 
-fn is_failover(before: &str, now: &str) -> bool {
-    before != now && before.split('.').next() == now.split('.').next()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_another_timeline_of_the_same_system_is_a_failover() {
-        let results = ["7.2", "7.1", "8.1"].map(|now| is_failover("7.1", now));
-        assert_eq!((results, is_failover("", "7.1")), ([true, false, false], false));
-    }
+/// Whether the tables were last seen in an earlier timeline of `server`.
+fn is_promoted(host: &Host, server: Option<Server>) -> bool {
+    server.is_some_and(|(name, now)| host.restoring().mark(&name).is_some_and(|seen| seen < now))
 }

@@ -12,8 +12,8 @@ use sqlx::{
 };
 use tracing::subscriber::{NoSubscriber, with_default};
 
-use super::{TIMEOUT, loss::LossCheck};
-use crate::{StoreError, StoreSpec};
+use super::{StoreTables, TIMEOUT, loss::LossCheck};
+use crate::StoreError;
 
 /// The accepted parameters. sqlx would log any other with its value, such as `Password`.
 const PARAMETERS: &str = "application_name channel_binding connect_timeout dbname host hostaddr \
@@ -55,18 +55,25 @@ impl DatabaseUrl {
         Self { file: Some(file.into()), ..self }
     }
 
-    /// Refuses connections if the database lacks `table` after this node has seen it. `part` names the store in a backup.
+    /// Refuses connections if the database lacks the tables of `store` after a member has seen them.
     #[doc(hidden)]
     #[must_use]
-    pub fn refusing_loss(
-        self,
-        host: &Host,
-        spec: &StoreSpec,
-        part: &'static str,
-        table: &'static str,
-    ) -> Self {
-        let check = AssertUnwindSafe(LossCheck::new(host, spec, part, table));
+    pub fn refusing_loss(self, host: &Host, store: StoreTables) -> Self {
+        let check = AssertUnwindSafe(LossCheck { store, host: host.downgrade() });
         Self { loss_check: Some(Arc::new(check)), ..self }
+    }
+
+    /// Whether both URLs have one host, port, database and search path.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_same_place(&self, other: &Self) -> bool {
+        let place = |url: &Self| {
+            let options = url.target().ok()?.options;
+            let names =
+                [options.get_database(), options.get_options()].map(|it| it.map(str::to_owned));
+            Some((super::describe(&options), names))
+        };
+        place(self) == place(other)
     }
 
     pub(super) fn loss_check(&self) -> Option<Arc<AssertUnwindSafe<LossCheck>>> {

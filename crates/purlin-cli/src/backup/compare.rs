@@ -101,6 +101,14 @@ fn differences(
             }
             continue;
         };
+        let revived =
+            if kind == "jobs" && is_merged { own.optional_in(&mut saved.clone()) } else { 0 };
+        if revived > 0 {
+            let text = format!(
+                "{revived} of its jobs have ended in the backup, but will run here unless you cancel them"
+            );
+            found.merged.insert(part.clone(), text);
+        }
         let ((expected, _), (count, _)) = (saved.digest, own.digest);
         let (text, may_differ) = match (saved.missing_from(own), saved.details_missing_from(own)) {
             (0, 0) if saved.digest == own.digest => continue,
@@ -116,7 +124,9 @@ fn differences(
                 is_shared,
             ),
         };
-        if may_differ { &mut found.merged } else { &mut found.failed }.insert(part.clone(), text);
+        if may_differ { &mut found.merged } else { &mut found.failed }
+            .entry(part.clone())
+            .or_insert(text);
     }
     found
 }

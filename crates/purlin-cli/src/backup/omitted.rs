@@ -62,7 +62,7 @@ pub(super) fn senders(selection: &Selection, all: &Contents) -> Option<String> {
     (has_sinks(selection) && !parts.is_empty()).then(|| {
         format!(
             "jobs and events that were on their way at the backup may be missing: to deliver them again, \
-             restore --only {parts} --overwrite into the cluster that has those parts"
+             restore this file with --only {parts} --overwrite into the cluster that has those parts, and with --paused during a pause"
         )
     })
 }

@@ -144,6 +144,7 @@ async fn end(client: &Client, if_paused: bool, output: &mut Output) -> CommandRe
     parts.skip.retain(|it| !state.only.contains(it));
     let line = match state.is_paused {
         true => format!("started the background work of {parts}"),
+        false if state.id.is_empty() => format!("accepted the loss; these begin empty: {parts}"),
         false if state.holds_work => format!(
             "abandoned the restore; these are open, and may be incomplete: {parts}; background work stays paused until `purlin restore --resume`"
         ),
@@ -176,7 +177,8 @@ impl Plan {
             notes = omitted::outboxes(&selection, &all.contents);
             notes.extend(omitted::senders(&selection, &all.contents));
         }
-        let mut edit = Edit { selection, new_name, ..Edit::default() };
+        let lists_history = args.overwrite && selection.has("jobs");
+        let mut edit = Edit { selection, new_name, lists_history, ..Edit::default() };
         edit.selection
             .skip
             .extend((args.skip_programs || args.paused).then(|| PROGRAMS.to_owned()));
@@ -311,7 +313,7 @@ impl Plan {
         );
         if args.paused {
             lines.push(format!(
-                "the jobs, subscriptions and pipelines of {} are paused: start them with `purlin restore --resume`",
+                "the background work of {} is paused: start it with `purlin restore --resume`",
                 self.targets
             ));
         }

@@ -382,7 +382,7 @@ fn a_paused_restore_can_have_several_steps() {
     user.expect_exit(0, "restore file --only tables --paused");
     assert!(user.expect_exit(1, "restore file --only jobs").contains("restore more with --paused"));
     user.expect_exit(0, "restore file --only jobs --paused");
-    assert!(user.expect_exit(0, "restore --resume").ends_with("work of tables, jobs"));
+    assert!(user.expect_exit(0, "restore --resume").ends_with("work of tables, jobs, pipelines"));
 }
 
 #[test]
@@ -444,6 +444,7 @@ fn the_repeat_of_a_failed_overwrite_keeps_later_writes_to_the_other_parts() {
 fn an_abandoned_restore_stays_paused() {
     let (cluster, _) = with_failed_table(" --paused");
     assert!(cluster.sandbox.expect_exit(0, "restore --abandon").contains("stays paused"));
+    assert!(cluster.sandbox.expect_exit(1, "restore --abandon").contains("--resume"));
     cluster.sandbox.expect_exit(0, "restore --resume");
 }
 
@@ -535,6 +536,17 @@ fn overwrite_brings_back_no_job_whose_unique_key_is_taken() {
     for line in ["jobs cancel 2", "restore file --overwrite", "jobs show 1"] {
         user.expect_exit(0, line);
     }
+}
+
+#[test]
+fn overwrite_names_the_jobs_that_have_ended_only_in_the_backup() {
+    let old = with_data();
+    let new = with_backup_of(&old, "");
+    new.sandbox.expect_exit(0, "restore file");
+    old.sandbox.expect_exit(0, "jobs cancel 1");
+    old.sandbox.expect_exit(0, &format!("backup {}", new.sandbox.path("later").display()));
+    let merged = new.sandbox.json("restore later --only jobs --overwrite")["merged"].to_string();
+    assert!(merged.contains("1 of its jobs have ended in the backup"), "{merged}");
 }
 
 #[test]

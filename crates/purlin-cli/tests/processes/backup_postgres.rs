@@ -270,7 +270,15 @@ fn an_empty_database_takes_no_write_before_its_restore() {
         let user = &cluster.sandbox;
         assert!(user.expect_exit(1, "eventstore append Noted 2").contains("lacks the events"));
         assert!(user.expect_exit(3, "backup after").contains("without events, jobs"), "{name}");
+        assert!(
+            user.expect_exit(1, "restore file --only events/default").contains("lost all events")
+        );
+        let writers = [&["eventstore", "append", "Noted", "2"][..], &["jobs", "enqueue", "late"]]
+            .map(|line| {
+                user.purlin(line).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
+            });
         assert!(user.expect_exit(0, "restore file --only jobs,events").contains("1 job, 1 event"));
+        writers.into_iter().for_each(|mut it| drop(it.wait()));
         assert_numbers_have_jumped(user);
     }
 }
@@ -317,4 +325,47 @@ fn the_history_of_jobs_moves_to_postgresql_and_back() {
         assert!(copy(from, to).contains("ended job"));
         assert_eq!(to.sandbox.expect_exit(0, "jobs enqueue charge --unique 1"), "1");
     }
+}
+
+#[test]
+fn no_member_and_no_outbox_uses_the_database_before_its_dump_is_loaded() {
+    let Some(server) = Server::start() else { return };
+    let (mut sandbox, url) = (Sandbox::new(), server.1.block_on(server.0.create_database("shop")));
+    fs::write(sandbox.path("url"), &url).unwrap();
+    for name in [STORES[0], OUTBOX[0]] {
+        sandbox.env.push((name, sandbox.path("url").display().to_string()));
+    }
+    let cluster = Cluster::start_with(sandbox, 3, &[]);
+    let (user, dump) = (&cluster.sandbox, cluster.sandbox.path("dump").display().to_string());
+    user.wait_for_output("--node n1 eventstore append Noted 1", "");
+    let has_mark =
+        |node| fs::read_to_string(cluster.dir().join(format!("n{node}/data/restore"))).ok();
+    wait_until("all members have the mark", TIMEOUT, || {
+        (1..=3).try_for_each(|it| has_mark(it).map(drop))
+    });
+    run("pg_dump", &url, &["-Fc", "-f", &dump]);
+    run("psql", &url, &["-c", "DROP SCHEMA public CASCADE; CREATE SCHEMA public"]);
+    let append = "--node n3 eventstore append Noted 2";
+    assert!(user.expect_exit(1, append).contains("lacks the events"));
+    run("pg_restore", &url, &["--section=pre-data", "--section=data", &dump]);
+    wait_until("the node waits for the indexes", TIMEOUT, || {
+        user.expect_exit(1, append).contains("lack their indexes").then_some(())
+    });
+    run("pg_restore", &url, &["--section=post-data", &dump]);
+    user.wait_for_output(append, "");
+}
+
+#[test]
+fn the_loss_of_a_database_that_another_member_still_uses_is_not_accepted() {
+    let Some(server) = Server::start() else { return };
+    let (mut sandbox, url) = (Sandbox::new(), server.1.block_on(server.0.create_database("shop")));
+    fs::write(sandbox.path("right"), url).unwrap();
+    fs::write(sandbox.path("wrong"), server.0.url()).unwrap();
+    sandbox.env.push((STORES[0], sandbox.path("right").display().to_string()));
+    let mut cluster = Cluster::start_with(sandbox, 3, &[]);
+    cluster.sandbox.wait_for_output("--node n1 eventstore append Noted 1", "");
+    cluster.sandbox.env = vec![(STORES[0], cluster.sandbox.path("wrong").display().to_string())];
+    restart(&mut cluster);
+    cluster.sandbox.wait_for_output("--node n1 kv put a 1", "");
+    assert!(cluster.sandbox.expect_exit(1, "--node n1 restore --abandon").contains("the same URL"));
 }

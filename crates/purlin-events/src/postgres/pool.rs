@@ -78,7 +78,7 @@ impl Pool {
     ) -> Result<String, StoreError> {
         let mut tx = self.begin().await?;
         tx.connection.run("ROLLBACK").await?;
-        let id = self.database.install(&mut tx.connection, super::TABLE, schema, format).await?;
+        let id = self.database.install(&mut tx.connection, "purlin_events", schema, format).await?;
         self.idle.lock().push(tx.connection);
         Ok(id)
     }

@@ -1,4 +1,4 @@
-//! Stores the record of a restore, and sends it to the other members. A cluster without a restore sends nothing.
+//! Stores the record of a restore, and sends it to the other members. A cluster without a restore or a mark sends nothing.
 
 use std::{
     collections::BTreeSet,
@@ -86,22 +86,36 @@ impl Host {
         }
     }
 
-    /// Keeps the encoded record `text` if it is newer than this node's.
+    /// Raises some of [`Record::marks`] on this node, which then sends them to the others.
+    pub async fn raise_marks(&self, marks: impl Iterator<Item = (String, u64)> + Send) {
+        if self.rpc().is_ok() {
+            self.merge(Record { marks: marks.collect(), ..Record::default() }).await;
+        }
+    }
+
     async fn accept(&self, text: &str) -> Result<(), String> {
         let record = Record::decode(text).ok_or("the record of the restore has a later format")?;
+        self.merge(record).await;
+        Ok(())
+    }
+
+    #[purlin_macros::compiled_once]
+    async fn merge(&self, other: Record) {
         let _saving = self.restoring().0.saving.lock().await;
-        if record.version <= self.restoring().0.record.borrow().version {
-            return Ok(());
+        let known = self.restoring().0.record.borrow().clone();
+        let record = known.clone().merged_with(other);
+        if record == known {
+            return;
         }
+        let text = record.encode();
         // The stores must also open if the disk is full.
         self.set_record(record);
-        let (Ok(data), text) = (self.data_dir(), text.to_owned()) else { return Ok(()) };
+        let Ok(data) = self.data_dir() else { return };
         let saved = Arc::clone(data)
             .without_blocking(move |data| data.replace(&data.path().join(FILE), &text));
         if let Some(Err(error)) = saved.await {
             tracing::warn!(%error, "cannot store the record of a restore");
         }
-        Ok(())
     }
 
     fn set_record(&self, record: Record) {
@@ -113,15 +127,15 @@ impl Host {
 
 /// Reaches the members that were down or cut off at a change of the record.
 async fn tell_neighbours(weak: WeakHost, mut changed: watch::Receiver<Record>) {
-    drop(changed.wait_for(|it| it.version > 0).await);
-    let (mut told, mut version) = (BTreeSet::<NodeId>::new(), 0);
+    drop(changed.wait_for(|it| *it != Record::default()).await);
+    let (mut told, mut sent) = (BTreeSet::<NodeId>::new(), Record::default());
     while let Some(host) = weak.upgrade() {
         let (Ok(rpc), record) = (host.rpc().cloned(), changed.borrow_and_update().clone()) else {
             return;
         };
         drop(host);
         let overlay = rpc.cluster().overlay();
-        let is_current = std::mem::replace(&mut version, record.version) == record.version;
+        let is_current = std::mem::replace(&mut sent, record.clone()) == record;
         told.retain(|id| is_current && overlay.neighbours.contains(id));
         for id in
             Vec::from_iter(overlay.neighbours.iter().filter(|id| !told.contains(*id)).cloned())

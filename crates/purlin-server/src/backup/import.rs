@@ -12,6 +12,7 @@ use super::{
     crdts::{self, Replace},
     export::{Snapshot, history, partial_node},
     format::{BackupCounts, BackupSummary, Record, RestoreReport, RestoreRequest},
+    loss,
     state::{self, RestoreState},
 };
 use crate::{groups, host::NodeAdapter};
@@ -31,6 +32,8 @@ pub(crate) async fn begin(
 ) -> Result<RestoreReport, Problem> {
     let (node, summary) = (host.node(), &request.summary);
     let paused = node.host().restoring().unfinished().filter(|it| pauses && it.is_paused);
+    let lost = loss::lost(node).await;
+    let filled = loss::filled(node, lost.clone(), summary, &selection).await?;
     let record = match (node.host().restoring().unfinished(), id) {
         (Some(record), Some(id)) if record.id == id && !record.is_paused => record,
         // Only a restore of everything may replace the record, because that keeps its parts closed.
@@ -41,12 +44,14 @@ pub(crate) async fn begin(
         }
         _ => {
             let raises_all = may_repeat_numbers(node, summary);
-            let merged = prepare(host, request, (&selection, raises_all)).await?;
+            let merged = prepare(host, request, (&selection, raises_all), &lost).await?;
             let began_at = host.wall().as_millis() * 1_000;
-            let restored_at = restored_at(node, summary, (&selection, raises_all), began_at);
+            let restored_at = restored_at(summary, (&selection, raises_all), began_at);
             let Some(id) = id else {
                 let record = node.host().restoring().unfinished().unwrap_or_default();
-                state::record(node, restoring::Record { restored_at, ..record }).await?;
+                let record = restoring::Record { restored_at, ..record };
+                state::record(node, record.clone()).await?;
+                loss::accept(node, record, &filled, began_at).await?;
                 return Ok(RestoreReport::default());
             };
             let taken = purlin::net::certs::date(WallTime::from_millis(summary.taken_at_ms));
@@ -67,19 +72,23 @@ pub(crate) async fn begin(
     let is_new = node.host().restoring().unfinished().is_none();
     let unaware = state::record(node, record.clone()).await?;
     // A cron tick or a client may have written a job since the check, and its id would be one of the backup's.
-    if is_new && !request.overwrite && record.pending.has(contents::JOBS) {
+    if is_new
+        && !request.overwrite
+        && record.pending.has(contents::JOBS)
+        && !lost.contains(&contents::JOBS)
+    {
         let jobs = Selection { only: vec![contents::JOBS.to_owned()], skip: Vec::new() };
         if Snapshot::survey(node, jobs, false).await.is_ok_and(|it| it.counts.jobs > 0) {
             state::record(node, restoring::Record::default()).await?;
             return Err(not_empty("a job"));
         }
     }
+    loss::accept(node, record.clone(), &filled, record.began_at).await?;
     Ok(RestoreReport { state: Some(RestoreState::of(record)), unaware, ..RestoreReport::default() })
 }
 
 /// Returns the entries of [`restoring::Record::restored_at`] for a restore that begins at `now_us`.
 fn restored_at(
-    node: &purlin::Node,
     summary: &BackupSummary,
     (selection, raises_all): (&Selection, bool),
     now_us: u64,
@@ -94,12 +103,7 @@ fn restored_at(
     ];
     let kinds =
         kinds.into_iter().filter(|(kind, skips)| *skips && (raises_all || selection.has(kind)));
-    let restored_at = kinds.map(|(kind, _)| (kind.to_owned(), now_us)).collect();
-    let mut record = restoring::Record { restored_at, ..Default::default() };
-    for part in node.host().restoring().lost().into_iter().filter(|it| selection.may_have(it)) {
-        record.accept_loss(part, now_us);
-    }
-    record.restored_at
+    kinds.map(|(kind, _)| (kind.to_owned(), now_us)).collect()
 }
 
 /// Whether the cluster may issue the numbers of the backup's cluster again, also in the parts that are not selected.
@@ -118,6 +122,7 @@ async fn prepare(
     request: &RestoreRequest,
     #[cfg_attr(not(feature = "coordination"), expect(unused, reason = "there is no revision"))]
     (selection, raises_all): (&Selection, bool),
+    lost: &[&str],
 ) -> Result<Vec<String>, Problem> {
     let summary = &request.summary;
     let highest = summary.revision.max(summary.fencing_token);
@@ -131,8 +136,10 @@ async fn prepare(
         return Err(partial_node(host.node(), &reason));
     }
     let with_groups = summary.parts.iter().any(|it| it == "coordination");
+    let mut readable = selection.clone();
+    readable.skip.extend(lost.iter().map(|it| (*it).to_owned()));
     let BackupSummary { counts: existing, parts, .. } =
-        survey(host.node(), selection.clone(), with_groups).await?;
+        Snapshot::survey(host.node(), readable, with_groups).await?;
     let mut merged = Vec::from_iter(parts.iter().map(|it| contents::part_of(it).to_owned()));
     let mut found = Vec::from_iter(merged.iter().map(|name| format!("data of {name}")));
     if existing != BackupCounts::default() {
@@ -181,23 +188,6 @@ async fn prepare(
         host.node().transport().mark_restored();
     }
     Ok(merged)
-}
-
-/// As [`Snapshot::survey`]. A lost store has no data, but only the attempt to read it shows that it is still lost.
-async fn survey(
-    node: &purlin::Node,
-    mut selection: Selection,
-    with_groups: bool,
-) -> Result<BackupSummary, Problem> {
-    loop {
-        let surveyed = Snapshot::survey(node, selection.clone(), with_groups).await;
-        let mut lost = node.host().restoring().lost();
-        lost.retain(|it| !selection.skips(it));
-        if surveyed.is_ok() || lost.is_empty() {
-            return surveyed;
-        }
-        selection.skip.extend(lost.into_iter().map(str::to_owned));
-    }
 }
 
 fn not_empty(found: &str) -> Problem {

@@ -7,7 +7,7 @@ use purlin::{
     host::{BackupError, Page, cut::Source},
     work::{
         Work, WorkCapability, WorkError, WorkStore, backup,
-        engine::{Command, Query, QueryResult, paused_cron_in_backup},
+        engine::{Command, Query, QueryResult, Retention, paused_cron_in_backup},
         store::StoreError,
     },
 };
@@ -152,9 +152,13 @@ where
 }
 
 /// Loads one page of jobs. Returns a refusal as text, so that the rest of the backup is restored.
-async fn load_jobs(work: &Work, page: Vec<u8>) -> Result<Option<String>, WorkError> {
+async fn load_jobs(work: &Work, mut page: Vec<u8>) -> Result<Option<String>, WorkError> {
     // The query waits until the store is open. The store takes larger commands than `Work::execute`.
-    work.query(Query::Status).await?;
+    let status = work.query(Query::Status).await?;
+    if matches!(status, QueryResult::Status(it) if it.retention.ended_max == Retention::WITH_HISTORY)
+    {
+        page = Command::page_keeping_history(page);
+    }
     match Command::load_requests(&page) {
         // Only a store that gets requests loses its way back to release 0.1.2.
         Some(Command::LoadRequests { replies }) if replies.is_empty() => return Ok(None),
@@ -222,6 +226,21 @@ mod tests {
         let QueryResult::Backup { page, .. } = answer else { panic!() };
         assert_eq!(load_jobs(&new, page.to_vec()).await.unwrap(), None);
         assert_eq!(new.cron_entries().await.unwrap()[0].next_at, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_backup_without_a_history_does_not_hide_that_of_the_store() {
+        let (old, new) = (TestWork::manual(), TestWork::manual());
+        let mut retention = Retention::default();
+        retention.ended_max = Retention::WITH_HISTORY;
+        new.execute(Command::Configure { capacity: None, retention: Some(retention) })
+            .await
+            .unwrap();
+        let answer = old.query(Query::Backup { cursor: None }).await.unwrap();
+        let QueryResult::Backup { page, .. } = answer else { panic!() };
+        assert_eq!(load_jobs(&new, page.to_vec()).await.unwrap(), None);
+        let QueryResult::Status(status) = new.query(Query::Status).await.unwrap() else { panic!() };
+        assert_eq!(status.retention.ended_max, Retention::WITH_HISTORY);
     }
 
     #[tokio::test(start_paused = true)]

@@ -12,7 +12,10 @@ use purlin_route::{Params, Problem, input::path_argument};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::contents::{CRDTS, FLAGS, JOBS, KEYS, PARTS};
+use super::{
+    contents::{CRDTS, FLAGS, JOBS, KEYS, PARTS},
+    loss,
+};
 use crate::access::query_pairs;
 
 /// An unfinished restore. Until it ends, its parts refuse clients and their background work waits.
@@ -78,28 +81,39 @@ pub(crate) async fn update(node: &Node, state: RestoreState) -> Result<(), Probl
     let (before, pending) = (current(node, Some(&id))?, Selection { only, skip });
     // The first update has all selected parts.
     let held = holds_work.then(|| before.held.clone().unwrap_or_else(|| pending.clone()));
+    let held = held.map(with_pipelines);
     let pending = held.clone().filter(|_| is_paused).unwrap_or(pending);
     record(node, Record { pending, pages_done, is_paused, held, ..before }).await.map(drop)
 }
 
-/// Ends the unfinished restore, and returns its last state. Without one, it lets the lost stores begin empty.
+/// Adds the pipelines to a pause of all events or jobs, which they read and write.
+fn with_pipelines(mut held: Selection) -> Selection {
+    const PIPELINES: &str = "pipelines";
+    if (held.has("events") || held.has(JOBS)) && !held.has(PIPELINES) && !held.skips(PIPELINES) {
+        held.only.push(PIPELINES.to_owned());
+    }
+    held
+}
+
+/// Ends the unfinished restore, and returns its last state. If none is running, it lets the lost stores begin empty.
 pub(crate) async fn end(
     node: &Node,
     id: Option<&str>,
     if_paused: bool,
 ) -> Result<RestoreState, Problem> {
-    let (restoring, mut accepted) = (node.host().restoring(), Record::default());
-    let lost = restoring.lost();
-    if restoring.unfinished().is_none() && !lost.is_empty() && id.is_none() && !if_paused {
-        lost.iter()
-            .for_each(|it| accepted.accept_loss(it, node.clock().wall().as_millis() * 1_000));
-        let only = lost.into_iter().map(str::to_owned).collect();
-        return record(node, accepted)
-            .await
-            .map(|_| RestoreState { only, ..RestoreState::default() });
+    let (is_abandoned, known) = (id.is_none() && !if_paused, node.host().restoring().unfinished());
+    if is_abandoned && known.as_ref().is_none_or(|it| it.is_paused) {
+        let lost = loss::lost(node).await;
+        loss::check_members(node, &lost).await?;
+        let now_us = node.clock().wall().as_millis() * 1_000;
+        loss::accept(node, known.unwrap_or_default(), &lost, now_us).await?;
+        if !lost.is_empty() {
+            let only = lost.into_iter().map(str::to_owned).collect();
+            return Ok(RestoreState { only, ..RestoreState::default() });
+        }
     }
     let before = current(node, id)?;
-    if if_paused && !before.is_paused {
+    if (if_paused && !before.is_paused) || (is_abandoned && before.is_paused) {
         return Err(unfinished(StatusCode::CONFLICT, before.explain()));
     }
     // The original cluster may still run the jobs, so an abandoned restore stays paused.

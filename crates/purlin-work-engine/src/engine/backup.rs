@@ -118,6 +118,15 @@ impl Command {
         decoded.encoded()
     }
 
+    /// Returns the backup page `page` for a store that has a history. Its load would otherwise hide that history.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn page_keeping_history(page: Vec<u8>) -> Vec<u8> {
+        let Some(mut decoded) = decode(&page).ok().filter(|it| it.is_first) else { return page };
+        decoded.header.retention.ended_max = crate::Retention::WITH_HISTORY;
+        decoded.encoded()
+    }
+
     /// Returns the backup page `page` without the jobs `ids`.
     #[doc(hidden)]
     #[must_use]

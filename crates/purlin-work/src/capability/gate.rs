@@ -36,7 +36,18 @@ impl Gate {
         Self { store, restoring, data: data.unwrap_or_default(), clock, raised_for: 0.into() }
     }
 
-    fn pass<'a, T: 'a>(&self, request: impl FnOnce() -> StoreFuture<'a, T>) -> StoreFuture<'a, T> {
+    fn pass<'a, T: 'a>(
+        &'a self,
+        request: impl FnOnce() -> StoreFuture<'a, T> + Send + 'a,
+    ) -> StoreFuture<'a, T> {
+        // A restore may begin while the request waits for the store to open, so check before and after that.
+        self.unless_closed(|| self.store.forward(|_| self.unless_closed(request)))
+    }
+
+    fn unless_closed<'a, T: 'a>(
+        &self,
+        request: impl FnOnce() -> StoreFuture<'a, T>,
+    ) -> StoreFuture<'a, T> {
         match self.restoring.refusal(|pending| pending.has(PART)) {
             Some(why) => Box::pin(async { Err(StoreError::Unavailable(why)) }),
             None => request(),
@@ -97,7 +108,7 @@ impl Store for Gate {
     }
 
     fn execute<'a>(&'a self, commands: &'a [Command]) -> StoreFuture<'a, Vec<Reply>> {
-        self.pass(|| match self.restoring.restored_at("jobs/ids").unwrap_or(0) {
+        self.pass(move || match self.restoring.restored_at("jobs/ids").unwrap_or(0) {
             at_us if at_us <= self.raised_for.load(Ordering::Relaxed) => self.send(commands),
             at_us => Box::pin(async move {
                 self.raise(at_us).await?;
@@ -107,11 +118,11 @@ impl Store for Gate {
     }
 
     fn query<'a>(&'a self, query: &'a Query) -> StoreFuture<'a, QueryResult> {
-        self.pass(|| self.read(query, None))
+        self.pass(move || self.read(query, None))
     }
 
     fn poll<'a>(&'a self, query: &'a Query, within: Duration) -> StoreFuture<'a, QueryResult> {
-        self.pass(|| self.read(query, Some(within)))
+        self.pass(move || self.read(query, Some(within)))
     }
 
     fn history(&self) -> StoreFuture<'_, Option<u64>> {

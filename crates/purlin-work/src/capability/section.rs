@@ -104,13 +104,34 @@ pub(super) fn files(
     }
     #[cfg(feature = "postgres")]
     {
-        let (part, table) = (crate::backup::PART, crate::store::postgres::LOG);
-        let url = DatabaseUrl::from_settings(settings, "work.postgres_url_file")?;
-        files.postgres_url = url.map(|url| match host {
-            Some(host) => url.refusing_loss(host, &STORE, part, table),
+        use purlin_backend::database::StoreTables;
+
+        const JOBS: StoreTables = StoreTables {
+            part: crate::backup::PART,
+            key: "work.postgres_url_file",
+            tables: &["purlin_work_log", "purlin_work_snapshots"],
+        };
+        const EVENTS: StoreTables = StoreTables {
+            part: "events",
+            key: "events.postgres_url_file",
+            tables: &["purlin_events"],
+        };
+        let checked = |url: DatabaseUrl, store| match host {
+            Some(host) => url.refusing_loss(host, store),
             None => url,
+        };
+        let url = DatabaseUrl::from_settings(settings, JOBS.key)?;
+        // The outbox must create no table in the empty replacement of a store's database, which would fail its restore.
+        let own = DatabaseUrl::from_settings(settings, "work.outbox_url_file")?.map(|own| {
+            let shares = |store: &StoreTables| {
+                let url = settings
+                    .is_set(store.key)
+                    .then(|| DatabaseUrl::from_settings(settings, store.key));
+                matches!(url, Some(Ok(Some(url))) if url.is_same_place(&own))
+            };
+            [JOBS, EVENTS].into_iter().find(shares).into_iter().fold(own.clone(), checked)
         });
-        let own = DatabaseUrl::from_settings(settings, "work.outbox_url_file")?;
+        files.postgres_url = url.map(|url| checked(url, JOBS));
         files.outbox_url = own.or_else(|| files.postgres_url.clone());
     }
     Ok(files)
