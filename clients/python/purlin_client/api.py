@@ -196,7 +196,7 @@ class Access(Group):
 
 
 class Backup(Group):
-    def begin_restore(self, body: models.RestoreRequest, *, id: str | int | None = None, only: str | None = None, skip: str | None = None) -> models.RestoreReport:
+    def begin_restore(self, body: models.RestoreRequest, *, id: str | int | None = None, only: str | None = None, skip: str | None = None, paused: bool | None = None) -> models.RestoreReport:
         """Begins a restore. Checks that the cluster can take the backup, then raises the revision and the
         fencing tokens above those of the original cluster. Safe to repeat.
 
@@ -205,8 +205,9 @@ class Backup(Group):
         :param id: Records the restore under this id, which closes its parts. The same id continues it; default: no record
         :param only: The parts that are restored, with commas between them; default: all
         :param skip: The parts that are not restored
+        :param paused: Lets this restore follow a paused one, whose background work then keeps waiting
         """
-        request = Request("POST", "/v1/restore", query={"id": id, "only": only, "skip": skip}, json=body)
+        request = Request("POST", "/v1/restore", query={"id": id, "only": only, "skip": skip, "paused": paused}, json=body)
         return self._client.send(request).json()
 
     def end_restore(self, *, id: str | int | None = None, if_paused: bool | None = None) -> models.RestoreState:

@@ -100,8 +100,10 @@ export class Backup extends Group {
     only?: string;
     /** The parts that are not restored */
     skip?: string;
+    /** Lets this restore follow a paused one, whose background work then keeps waiting */
+    paused?: boolean;
   } = {}): Promise<models.RestoreReport> {
-    return (await this.client.send({ method: "POST", path: `/v1/restore`, query: { id: options.id, only: options.only, skip: options.skip }, json: body })).json();
+    return (await this.client.send({ method: "POST", path: `/v1/restore`, query: { id: options.id, only: options.only, skip: options.skip, paused: options.paused }, json: body })).json();
   }
 
   /**

@@ -7,7 +7,7 @@
 mod spread;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt::{Display, Write as _},
     sync::{
         Arc,
@@ -135,9 +135,10 @@ impl Record {
         Some(record)
     }
 
-    /// Lets the store of `part` begin empty on the nodes that have found it lost.
+    /// Lets the store of `part` begin empty, once.
     pub fn accept_loss(&mut self, part: &str, now_us: u64) {
-        self.marks.insert(loss_key(part), now_us);
+        let number = self.marks.entry(format!("{part}/lost")).or_default();
+        *number = now_us.max(*number + 1);
     }
 
     /// Returns the newer record, with the greater of each mark.
@@ -171,10 +172,6 @@ impl Record {
     }
 }
 
-fn loss_key(part: &str) -> String {
-    format!("{part}/lost")
-}
-
 #[cfg(not(feature = "cluster"))]
 #[doc(hidden)]
 impl crate::Host {
@@ -192,8 +189,8 @@ pub struct Restoring(Arc<Inner>);
 struct Inner {
     is_unfinished: AtomicBool,
     record: watch::Sender<Record>,
-    /// The parts whose store this node has found empty, each with the time of the last loss that was accepted before.
-    lost: parking_lot::Mutex<BTreeMap<&'static str, Option<u64>>>,
+    /// The parts whose store this node has found empty.
+    lost: parking_lot::Mutex<BTreeSet<&'static str>>,
     /// Held while the file is written.
     #[cfg(feature = "cluster")]
     saving: tokio::sync::Mutex<()>,
@@ -242,14 +239,29 @@ impl Restoring {
         self.0.record.borrow().merged.iter().any(|it| it == kind)
     }
 
-    /// Notes that the store of `part` has lost all its data. Returns whether it may begin empty, because a restore
-    /// is filling it or the operator has accepted the loss.
+    /// If the operator has accepted a loss of `part` and its store does not exist again yet, returns the mark that
+    /// records its new creation.
     #[must_use]
-    pub fn report_loss(&self, part: &'static str) -> bool {
-        let accepted_at = self.mark(&loss_key(part));
-        let is_filled = |it: Record| !it.is_paused && Some(it.began_at) == accepted_at;
-        *self.0.lost.lock().entry(part).or_insert(accepted_at) != accepted_at
-            || self.unfinished().is_some_and(is_filled)
+    pub fn accepted_loss(&self, part: &str) -> Option<(String, u64)> {
+        let (name, accepted) = (format!("{part}/replaced"), self.mark(&format!("{part}/lost"))?);
+        (self.mark(&name) < Some(accepted)).then_some((name, accepted))
+    }
+
+    /// Returns a future that completes when the store of `part` is next created in place of a lost one.
+    pub fn replaced(&self, part: &str) -> impl Future<Output = ()> + use<> {
+        let (name, own) = (format!("{part}/replaced"), self.clone());
+        let before = self.mark(&name);
+        // Cannot fail, because `own` has the sender.
+        async move {
+            drop(
+                own.0.record.subscribe().wait_for(|it| it.marks.get(&name).copied() > before).await,
+            )
+        }
+    }
+
+    /// Notes that the store of `part` has lost all its data.
+    pub fn report_loss(&self, part: &'static str) {
+        self.0.lost.lock().insert(part);
     }
 
     /// Notes that the store of `part` exists.
@@ -260,7 +272,7 @@ impl Restoring {
     /// Lists the parts whose store was lost when this node last connected to it.
     #[must_use]
     pub fn lost(&self) -> Vec<&'static str> {
-        self.0.lost.lock().keys().copied().collect()
+        self.0.lost.lock().iter().copied().collect()
     }
 
     /// Explains why the caller must not use a store. `is_closed` gets the parts that are being restored.
@@ -339,11 +351,12 @@ mod tests {
     #[test]
     fn an_accepted_loss_does_not_cover_the_next_one() {
         let restoring = Restoring::default();
-        assert!(!restoring.report_loss("jobs"));
-        restoring.0.record.send_modify(|it| it.accept_loss("jobs", 5));
-        assert!(restoring.report_loss("jobs") && !restoring.report_loss("events"));
-        restoring.clear_loss("jobs");
-        assert!(!restoring.report_loss("jobs"));
+        for _ in 0..2 {
+            assert_eq!(restoring.accepted_loss("jobs"), None);
+            restoring.0.record.send_modify(|it| it.accept_loss("jobs", 5));
+            let replaced = restoring.accepted_loss("jobs").unwrap();
+            restoring.0.record.send_modify(|it| it.marks.extend([replaced]));
+        }
     }
 
     #[tokio::test]

@@ -60,9 +60,7 @@ impl Capability for ExternalCapability {
         let Some(file) = self.file else { return Ok(ExternalService { alarms: Vec::new() }) };
         let mut runner = crate::Host::new(work.clone(), pubsub.clone());
         if let Ok(data) = host.data_dir() {
-            let restored_at = host.restoring().restored_at(purlin_work::backup::PART);
-            runner.applied =
-                crate::applied::Applied::read(data, file.digest, restored_at.unwrap_or(0));
+            runner.applied = crate::applied::Applied::read(data, host.restoring().clone());
         }
         if file.has_commands() {
             let exec = ExecHost {

@@ -58,6 +58,7 @@ pub(crate) async fn serve(
         Registration { work, runners, applied, stored, has_refusal: false, kinds };
     let register = async {
         loop {
+            let replaced = registration.applied.restoring.replaced(purlin_work::backup::PART);
             let passed = Box::pin(registration.pass(&file)).await;
             let text = passed.as_ref().err().map(|error| {
                 format!("the work file is not loaded completely, so its jobs may not run: {error}")
@@ -65,13 +66,15 @@ pub(crate) async fn serve(
             registration.work.alarms().set(ALARM, "", text);
             match passed {
                 Ok(()) if !registration.has_refusal => {
-                    registration.applied.record().await;
-                    if recoveries.changed().await.is_err() {
-                        break;
+                    registration.applied.finish().await;
+                    tokio::select! {
+                        biased;
+                        changed = recoveries.changed() => if changed.is_err() { break },
+                        () = replaced => {}
                     }
                     // The store may have lost entries.
                     registration.stored.clear();
-                    registration.applied.is_repeat = false;
+                    registration.applied.forget().await;
                 }
                 Ok(()) => sleep(REFUSED_RETRY_DELAY).await,
                 Err(_) => sleep(RETRY_DELAY).await,
@@ -86,8 +89,11 @@ impl Registration {
     async fn pass(&mut self, file: &WorkFile) -> Result<(), WorkError> {
         let (work, runners) = (self.work.clone(), Arc::clone(&self.runners));
         self.has_refusal = false;
+        // A query waits until the store has opened, and `history` does not.
+        let stored_cron = work.cron_entries().await?;
+        let is_repeat = self.applied.begin(file.digest, work.store().history().await?).await;
         // The limits come first, and no job starts without those of its queue.
-        let (mut blocked, is_repeat) = (Vec::new(), self.applied.is_repeat);
+        let mut blocked = Vec::new();
         for queue in &file.queues {
             if !self
                 .store(format!("queues.{}", queue.name), store_queue(&work, queue, is_repeat))
@@ -98,7 +104,7 @@ impl Registration {
         }
         let mut kept_cron = Vec::new();
         if is_repeat {
-            kept_cron.extend(work.cron_entries().await?.into_iter().map(|it| it.name));
+            kept_cron.extend(stored_cron.into_iter().map(|it| it.name));
         } else {
             self.store("cron".to_owned(), remove_stale_cron(&work, file)).await?;
         }

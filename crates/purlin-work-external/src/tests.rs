@@ -371,7 +371,8 @@ async fn start_with(work: &TestWork, dir: &Path, text: &str) -> (Option<u32>, us
     let (file, id) = (parse(text).unwrap(), NodeId::new("n1".parse().unwrap(), Incarnation(1)));
     let pubsub = PubSub::on_one_node(id, Limits::default(), Arc::clone(work.clock()));
     let mut host = Host::new(purlin_work::Work::clone(work), pubsub);
-    host.applied = crate::applied::Applied::read(&data, file.digest, 0);
+    host.applied =
+        crate::applied::Applied::read(&data, purlin_host::restoring::Restoring::default());
     // The paused clock advances only when the registration has nothing left to do.
     tokio::time::timeout(Duration::from_secs(1), file.serve(host).unwrap()).await.unwrap_err();
     let limit = work.queue("mail").status().await.unwrap().settings.global_limit;

@@ -44,7 +44,8 @@ impl LossCheck {
         let StoreTables { part, key, tables } = self.store;
         let (used, server) = (format!("{part}/used"), identify(connection, part).await?);
         // Read before the tables, which another connection may create and mark in between.
-        let used_at = self.host.upgrade().and_then(|host| host.restoring().mark(&used));
+        let restoring = self.host.upgrade().ok_or(StoreError::Closed)?.restoring().clone();
+        let (used_at, accepted) = (restoring.mark(&used), restoring.accepted_loss(part));
         let count = format!(
             "SELECT count(to_regclass(name)), count(*) FILTER (WHERE EXISTS (SELECT FROM pg_index WHERE indrelid = to_regclass(name)))
             FROM unnest('{{{}}}'::text[]) AS name",
@@ -55,8 +56,11 @@ impl LossCheck {
         let host = self.host.upgrade().ok_or(StoreError::Closed)?;
         let now_us = host.clock().wall().as_millis() * 1_000;
         if usize::try_from(indexed) == Ok(tables.len()) {
-            host.restoring().clear_loss(part);
-            host.raise_marks(server.into_iter().chain([(used, used_at.unwrap_or(now_us))])).await;
+            restoring.clear_loss(part);
+            host.raise_marks(
+                server.into_iter().chain(accepted).chain([(used, used_at.unwrap_or(now_us))]),
+            )
+            .await;
             return Ok(());
         } else if found > indexed {
             // A dump creates the indexes after it has loaded all rows.
@@ -67,10 +71,11 @@ impl LossCheck {
         }
         let Some(used_at) = used_at else { return Ok(()) };
         let is_new = Duration::from_micros(now_us.saturating_sub(used_at)) < REPLICATED_WITHIN;
-        if is_new && is_promoted(&host, server) && host.restoring().lost().is_empty() {
+        if is_new && is_promoted(&host, server) && restoring.lost().is_empty() {
             return Ok(());
         }
-        if !host.restoring().report_loss(part) {
+        if accepted.is_none() {
+            restoring.report_loss(part);
             return Err(StoreError::Unavailable(format!(
                 "the database lacks the {part} that this cluster has used: correct {key}, \
                  or run `purlin restore FILE --only {part} --paused`, or `purlin restore --abandon` to continue without them"

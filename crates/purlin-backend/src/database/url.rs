@@ -63,14 +63,15 @@ impl DatabaseUrl {
         Self { loss_check: Some(Arc::new(check)), ..self }
     }
 
-    /// Whether both URLs have one host, port, database and search path.
+    /// Whether both URLs have one host, port, database and search path. That path can depend on the user.
     #[doc(hidden)]
     #[must_use]
     pub fn is_same_place(&self, other: &Self) -> bool {
         let place = |url: &Self| {
             let options = url.target().ok()?.options;
             let names =
-                [options.get_database(), options.get_options()].map(|it| it.map(str::to_owned));
+                [Some(options.get_username()), options.get_database(), options.get_options()]
+                    .map(|it| it.map(str::to_owned));
             Some((super::describe(&options), names))
         };
         place(self) == place(other)

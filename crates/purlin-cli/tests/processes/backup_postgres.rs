@@ -270,9 +270,10 @@ fn an_empty_database_takes_no_write_before_its_restore() {
         let user = &cluster.sandbox;
         assert!(user.expect_exit(1, "eventstore append Noted 2").contains("lacks the events"));
         assert!(user.expect_exit(3, "backup after").contains("without events, jobs"), "{name}");
-        assert!(
-            user.expect_exit(1, "restore file --only events/default").contains("lost all events")
-        );
+        for some in ["--only events/default", "--overwrite --skip events/default"] {
+            let said = user.expect_exit(1, &format!("restore file {some}"));
+            assert!(said.contains("lost all events"), "{said}");
+        }
         let writers = [&["eventstore", "append", "Noted", "2"][..], &["jobs", "enqueue", "late"]]
             .map(|line| {
                 user.purlin(line).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
@@ -368,4 +369,20 @@ fn the_loss_of_a_database_that_another_member_still_uses_is_not_accepted() {
     restart(&mut cluster);
     cluster.sandbox.wait_for_output("--node n1 kv put a 1", "");
     assert!(cluster.sandbox.expect_exit(1, "--node n1 restore --abandon").contains("the same URL"));
+}
+
+#[test]
+fn a_running_node_applies_its_work_file_to_the_replacement_of_its_database() {
+    let Some(server) = Server::start() else { return };
+    let (mut sandbox, url) = (Sandbox::new(), server.1.block_on(server.0.create_database("shop")));
+    let text = "jobs.mail.command = ['true']\ncron.nightly = {schedule = '@daily', job = 'mail'}";
+    fs::write(sandbox.path("work.toml"), text).unwrap();
+    fs::write(sandbox.path("url"), &url).unwrap();
+    sandbox.env.push((STORES[1], sandbox.path("url").display().to_string()));
+    let cluster = Cluster::start_with(sandbox, 1, &["--work", "work.toml"]);
+    for _ in 0..2 {
+        cluster.sandbox.wait_for_output("cron ls", "nightly");
+        run("psql", &url, &["-c", "DROP SCHEMA public CASCADE; CREATE SCHEMA public"]);
+        assert!(cluster.sandbox.expect_exit(0, "restore --abandon").ends_with("empty: jobs"));
+    }
 }

@@ -51,7 +51,7 @@ pub(crate) async fn begin(
                 let record = node.host().restoring().unfinished().unwrap_or_default();
                 let record = restoring::Record { restored_at, ..record };
                 state::record(node, record.clone()).await?;
-                loss::accept(node, record, &filled, began_at).await?;
+                loss::accept(node, record, &filled).await?;
                 return Ok(RestoreReport::default());
             };
             let taken = purlin::net::certs::date(WallTime::from_millis(summary.taken_at_ms));
@@ -83,7 +83,7 @@ pub(crate) async fn begin(
             return Err(not_empty("a job"));
         }
     }
-    loss::accept(node, record.clone(), &filled, record.began_at).await?;
+    loss::accept(node, record.clone(), &filled).await?;
     Ok(RestoreReport { state: Some(RestoreState::of(record)), unaware, ..RestoreReport::default() })
 }
 

@@ -231,8 +231,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_backup_without_a_history_does_not_hide_that_of_the_store() {
         let (old, new) = (TestWork::manual(), TestWork::manual());
-        let mut retention = Retention::default();
-        retention.ended_max = Retention::WITH_HISTORY;
+        let retention = Retention { ended_max: Retention::WITH_HISTORY, ..Retention::default() };
         new.execute(Command::Configure { capacity: None, retention: Some(retention) })
             .await
             .unwrap();

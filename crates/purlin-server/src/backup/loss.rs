@@ -83,9 +83,14 @@ pub(super) async fn filled(
     selection: &Selection,
 ) -> Result<Vec<&'static str>, Problem> {
     lost.retain(|part| selection.may_have(part) && !summary.missing.contains_key(*part));
-    if let Some(part) = lost.iter().find(|part| !selection.has(part)) {
+    // The file does not have the scopes that its backup has skipped.
+    let skips_scope =
+        selection.skip.iter().any(|it| it.starts_with("events/") && !summary.skip.contains(it));
+    if let Some(part) =
+        lost.iter().find(|it| !selection.has(it) || (**it == "events" && skips_scope))
+    {
         return Err(refusal(format!(
-            "the database has lost all {part}: restore them with --only {part}, or first accept the loss with `purlin restore --abandon`"
+            "the database has lost all {part}: restore all of them with --only {part}, or first accept the loss with `purlin restore --abandon`"
         )));
     }
     check_members(node, &lost).await.map(|()| lost)
@@ -108,19 +113,17 @@ pub(super) async fn check_members(node: &Node, lost: &[&str]) -> Result<(), Prob
     Ok(())
 }
 
-/// Stores `record`, and lets the stores `lost` begin empty. `at_us` is the start of their restore, or the present time.
-pub(super) async fn accept(
-    node: &Node,
-    mut record: Record,
-    lost: &[&str],
-    at_us: u64,
-) -> Result<(), Problem> {
+/// Stores `record`, and lets the stores `lost` begin empty.
+pub(super) async fn accept(node: &Node, mut record: Record, lost: &[&str]) -> Result<(), Problem> {
     if lost.is_empty() {
         return Ok(());
     } else if !record.id.is_empty() {
         sleep(REQUESTS_END_WITHIN).await;
     }
-    lost.iter().for_each(|part| record.accept_loss(part, at_us));
+    for part in lost {
+        let earlier = node.host().restoring().mark(&format!("{part}/lost")).unwrap_or(0);
+        record.accept_loss(part, (node.clock().wall().as_millis() * 1_000).max(earlier + 1));
+    }
     state::record(node, record).await.map(drop)
 }
 

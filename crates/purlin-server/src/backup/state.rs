@@ -105,8 +105,7 @@ pub(crate) async fn end(
     if is_abandoned && known.as_ref().is_none_or(|it| it.is_paused) {
         let lost = loss::lost(node).await;
         loss::check_members(node, &lost).await?;
-        let now_us = node.clock().wall().as_millis() * 1_000;
-        loss::accept(node, known.unwrap_or_default(), &lost, now_us).await?;
+        loss::accept(node, known.unwrap_or_default(), &lost).await?;
         if !lost.is_empty() {
             let only = lost.into_iter().map(str::to_owned).collect();
             return Ok(RestoreState { only, ..RestoreState::default() });
