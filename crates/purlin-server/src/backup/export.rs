@@ -214,6 +214,7 @@ async fn check_node(node: &Node, selection: &Selection) -> Result<BTreeSet<Strin
 
 /// Returns the `refusal` of [`check_node`], which sends the client to another member, unless this node has selected data
 /// in embedded stores. A backup of only those stores needs nothing else.
+#[cfg_attr(not(feature = "tables"), expect(clippy::unused_async, reason = "no store is embedded"))]
 async fn check_embedded(
     node: &Node,
     selection: &Selection,
