@@ -231,7 +231,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_backup_without_a_history_does_not_hide_that_of_the_store() {
         let (old, new) = (TestWork::manual(), TestWork::manual());
-        // The clock advances once the store has written its own retention.
+        // The first command makes the node write its own retention. The clock advances only after that.
+        new.execute(Command::Configure { capacity: None, retention: None }).await.unwrap();
         tokio::time::sleep(Duration::from_secs(1)).await;
         let retention = Retention { ended_max: Retention::WITH_HISTORY, ..Retention::default() };
         new.execute(Command::Configure { capacity: None, retention: Some(retention) })
