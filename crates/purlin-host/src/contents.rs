@@ -87,7 +87,7 @@ impl Tally {
         self.listed.push((hash(item), is_required));
     }
 
-    /// As [`Tally::list`], for an item of which a part that had data before may keep its own version.
+    /// As [`Tally::list`], for a value that may differ after a restore with `--overwrite`, such as the arguments of a job.
     pub fn list_detail(&mut self, item: impl Hash, is_required: bool) {
         self.details.push((hash(item), is_required));
     }
@@ -97,7 +97,7 @@ impl Tally {
         count_missing(&self.listed, &mut restored.listed)
     }
 
-    /// Counts the required items that `other` has too, but not as required.
+    /// Counts the items that are required here and optional in `other`, such as jobs that have ended only there.
     pub fn optional_in(&self, other: &mut Self) -> u64 {
         other.listed.sort_unstable();
         let has = |item| other.listed.binary_search(&item).is_ok();

@@ -66,7 +66,11 @@ pub struct Record {
     /// When each kind of part was last restored, as a Unix time in microseconds. It outlasts the restore, because
     /// a store that the backup lacks must count from there.
     pub restored_at: BTreeMap<String, u64>,
-    /// Numbers by which the members notice that a database is lost. Each only grows, whatever the version of its record.
+    /// What the members know about the stores in PostgreSQL. Each number only grows, whatever the version of its record.
+    ///
+    /// - `PART/used`: when a member first saw the store's tables, in Unix microseconds
+    /// - `PART/SYSTEM`: the last timeline of that server in which a member saw them
+    /// - `PART/lost`: when the operator last accepted their loss; `PART/replaced` gets this value once they exist again
     pub marks: BTreeMap<String, u64>,
 }
 

@@ -15,9 +15,9 @@ const FILE: &str = "work_file";
 pub(crate) struct Applied {
     data: Weak<DataDir>,
     pub(crate) restoring: Restoring,
-    /// The content of the file.
+    /// The present line of `work_file`.
     stored: Option<String>,
-    /// Its content after the present pass.
+    /// The line to write when all entries are applied.
     next: String,
 }
 

@@ -18,14 +18,14 @@ const OUTDATE_TIMELINE: &str = "
 /// How long after their creation the tables may be missing on a promoted standby.
 const REPLICATED_WITHIN: Duration = Duration::from_mins(10);
 
-/// A store in PostgreSQL.
+/// The tables of one store in PostgreSQL, and the names that an error about their loss needs.
 #[derive(Debug, Clone, Copy)]
 pub struct StoreTables {
     /// The store's name in a backup.
     pub part: &'static str,
     /// The setting with its URL.
     pub key: &'static str,
-    /// Each has an index.
+    /// The names of its tables. Each must have an index, because the indexes show that the load of a dump has ended.
     pub tables: &'static [&'static str],
 }
 

@@ -159,12 +159,7 @@ fn restore_a_dump((cluster, url): (Cluster, String)) {
     run("pg_dump", &url, &["--clean", "-f", &dump]);
     write();
     run("psql", &url, &["--single-transaction", "-v", "ON_ERROR_STOP=1", "-f", &dump]);
-    user.wait_for_output("jobs ls", "");
-    let numbers = [
-        user.json("eventstore append Noted 1")["last"].as_u64(),
-        user.expect_exit(0, "jobs enqueue mail").parse().ok(),
-    ];
-    assert!(numbers.iter().all(|it| *it > Some(1_000_000)), "{numbers:?}");
+    assert_numbers_have_jumped(user);
 }
 
 #[test]

@@ -110,7 +110,8 @@ pub(super) fn take_history(capability: &str, page: &mut Page) -> Result<Option<P
     (!rows.is_empty()).then(|| backup::page_of_rows(&rows)).transpose()
 }
 
-/// Restores the rows of the history in `page` through the job store, if it must see them. Returns the rest of the page.
+/// Restores the rows of the history in `page` through the job store, if that is in PostgreSQL or had jobs.
+/// Returns the rest of the page.
 pub(super) async fn write_history(
     node: &Node,
     capability: &str,
