@@ -9,7 +9,7 @@ mod snapshot;
 mod timeline;
 mod url;
 
-use std::{fmt, io, sync::Arc, time::Duration};
+use std::{fmt, io, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -20,7 +20,7 @@ use sqlx::{
 };
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use self::url::Target;
+use self::{loss::LossCheck, url::Target};
 pub use self::{
     loss::StoreTables,
     snapshot::Snapshot,
@@ -128,9 +128,27 @@ impl Database {
     }
 
     async fn check_loss(&self, connection: &mut Connection) -> Result<(), StoreError> {
-        let check = self.url.lock().loss_check().filter(|_| !self.is_pinned());
-        let Some(check) = check else { return Ok(()) };
+        let Some(check) = self.loss_check() else { return Ok(()) };
         Box::pin(check.run(connection)).await
+    }
+
+    fn loss_check(&self) -> Option<Arc<AssertUnwindSafe<LossCheck>>> {
+        self.url.lock().loss_check().filter(|_| !self.is_pinned())
+    }
+
+    /// Reads the timeline, and records a new one. No transaction may be open.
+    ///
+    /// # Errors
+    /// The connection has failed, or the tables are lost or not loaded yet. The record would then fail their restore.
+    #[purlin_macros::compiled_once]
+    pub async fn timeline(&self, connection: &mut Connection) -> Result<Timeline, StoreError> {
+        self.check_loss(connection).await?;
+        let timeline = connection.timeline().await?;
+        // A standby does not tell.
+        if let Some(check) = self.loss_check().filter(|_| timeline.system != 0) {
+            check.mark_timeline(timeline).await?;
+        }
+        Ok(timeline)
     }
 
     /// As [`Connection::install`], for a store of [`DatabaseUrl::refusing_loss`].

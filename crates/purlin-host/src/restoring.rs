@@ -3,6 +3,7 @@
 //! The record cannot be in a Raft group, because a cluster may have none. Each node keeps it in a file, and
 //! `spread` sends it to the others.
 
+mod marks;
 #[cfg(feature = "cluster")]
 mod spread;
 
@@ -17,6 +18,7 @@ use std::{
 
 use purlin_core::watch;
 
+pub use self::marks::Mark;
 #[cfg(feature = "cluster")]
 pub(crate) use self::spread::METHOD;
 use crate::{Alarm, selection::Selection};
@@ -66,11 +68,7 @@ pub struct Record {
     /// When each kind of part was last restored, as a Unix time in microseconds. It outlasts the restore, because
     /// a store that the backup lacks must count from there.
     pub restored_at: BTreeMap<String, u64>,
-    /// What the members know about the stores in PostgreSQL. Each number only grows, whatever the version of its record.
-    ///
-    /// - `PART/used`: when a member first saw the store's tables, in Unix microseconds
-    /// - `PART/SYSTEM`: the last timeline of that server in which a member saw them
-    /// - `PART/lost`: when the operator last accepted their loss; `PART/replaced` gets this value once they exist again
+    /// The [`Mark`]s of all parts. Each only grows, whatever the version of its record.
     pub marks: BTreeMap<String, u64>,
 }
 
@@ -139,24 +137,6 @@ impl Record {
         Some(record)
     }
 
-    /// Lets the store of `part` begin empty, once.
-    pub fn accept_loss(&mut self, part: &str, now_us: u64) {
-        let number = self.marks.entry(format!("{part}/lost")).or_default();
-        *number = now_us.max(*number + 1);
-    }
-
-    /// Returns the newer record, with the greater of each mark.
-    #[cfg(any(test, feature = "cluster"))]
-    fn merged_with(self, other: Self) -> Self {
-        let (mut newer, older) =
-            if other.version > self.version { (other, self) } else { (self, other) };
-        for (name, number) in older.marks {
-            let own = newer.marks.entry(name).or_default();
-            *own = number.max(*own);
-        }
-        newer
-    }
-
     /// Whether the background work of `part` must wait.
     fn holds(&self, part: &str) -> bool {
         !self.id.is_empty() && self.held.as_ref().unwrap_or(&self.pending).has(part)
@@ -173,15 +153,6 @@ impl Record {
             }
         };
         format!("the restore of {} {advice}", self.description)
-    }
-}
-
-#[cfg(not(feature = "cluster"))]
-#[doc(hidden)]
-impl crate::Host {
-    /// Does nothing, because a node without a cluster has no restore.
-    pub fn raise_marks(&self, _: impl Iterator<Item = (String, u64)>) -> std::future::Ready<()> {
-        std::future::ready(())
     }
 }
 
@@ -231,52 +202,10 @@ impl Restoring {
         self.0.record.borrow().restored_at.get(kind).copied()
     }
 
-    /// Returns one of [`Record::marks`].
-    #[must_use]
-    pub fn mark(&self, name: &str) -> Option<u64> {
-        self.0.record.borrow().marks.get(name).copied()
-    }
-
     /// Whether the parts of `kind` had data before the unfinished restore.
     #[must_use]
     pub fn is_merged(&self, kind: &str) -> bool {
         self.0.record.borrow().merged.iter().any(|it| it == kind)
-    }
-
-    /// If the operator has accepted a loss of `part` and its store does not exist again yet, returns the mark that
-    /// records its new creation.
-    #[must_use]
-    pub fn accepted_loss(&self, part: &str) -> Option<(String, u64)> {
-        let (name, accepted) = (format!("{part}/replaced"), self.mark(&format!("{part}/lost"))?);
-        (self.mark(&name) < Some(accepted)).then_some((name, accepted))
-    }
-
-    /// Returns a future that completes when the store of `part` is next created in place of a lost one.
-    pub fn replaced(&self, part: &str) -> impl Future<Output = ()> + use<> {
-        let (name, own) = (format!("{part}/replaced"), self.clone());
-        let before = self.mark(&name);
-        // Cannot fail, because `own` has the sender.
-        async move {
-            drop(
-                own.0.record.subscribe().wait_for(|it| it.marks.get(&name).copied() > before).await,
-            )
-        }
-    }
-
-    /// Notes that the store of `part` has lost all its data.
-    pub fn report_loss(&self, part: &'static str) {
-        self.0.lost.lock().insert(part);
-    }
-
-    /// Notes that the store of `part` exists.
-    pub fn clear_loss(&self, part: &str) {
-        self.0.lost.lock().remove(part);
-    }
-
-    /// Lists the parts whose store was lost when this node last connected to it.
-    #[must_use]
-    pub fn lost(&self) -> Vec<&'static str> {
-        self.0.lost.lock().iter().copied().collect()
     }
 
     /// Explains why the caller must not use a store. `is_closed` gets the parts that are being restored.
@@ -341,26 +270,6 @@ mod tests {
         let text = "1\nversion 5\npages 3\nbegan 4\nholds yes\nid 7f\ndescription the backup of a\nonly events\n\
                     only tables/a\nskip events/b\nselected events\nmerged keys\nheld jobs\nimporter n2\nrestored jobs 9\nmark jobs/used 2\n";
         assert_eq!((record().encode().as_str(), Record::decode(text)), (text, Some(record())));
-    }
-
-    #[test]
-    fn an_older_record_adds_only_its_marks() {
-        let mut older = Record::default();
-        older.accept_loss("jobs", 7);
-        let merged = record().merged_with(older.clone());
-        assert_eq!((&*merged.id, merged.marks.len()), ("7f", 2));
-        assert_eq!(older.merged_with(record()), merged);
-    }
-
-    #[test]
-    fn an_accepted_loss_does_not_cover_the_next_one() {
-        let restoring = Restoring::default();
-        for _ in 0..2 {
-            assert_eq!(restoring.accepted_loss("jobs"), None);
-            restoring.0.record.send_modify(|it| it.accept_loss("jobs", 5));
-            let replaced = restoring.accepted_loss("jobs").unwrap();
-            restoring.0.record.send_modify(|it| it.marks.extend([replaced]));
-        }
     }
 
     #[tokio::test]

@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use purlin_core::WallTime;
+use purlin_host::restoring;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     Counts, Description, Hole, Ledger, Notation, Numbering, PipelineError, PipelineHandle,
     SinkInfo,
+    capability::backup::PART,
     error::Result,
-    store::{Mark, minute_of},
+    store::{Mark, Store, minute_of},
 };
 
 /// The marks that are read at once.
@@ -134,6 +136,7 @@ impl PipelineHandle {
         let mut counts = Counts::default();
         partitions.iter().for_each(|partition| counts += partition.counts);
         let mut doubts = doubts(&partitions);
+        doubts.extend(self.failovers(store, &row.sinks, &partitions, since).await?);
         doubts.extend(self.node.unshared(self.name()).await);
         let verdict = match partitions.iter().any(|it| it.verdict == Verdict::Holes) {
             true => Verdict::Holes,
@@ -154,6 +157,43 @@ impl PipelineHandle {
             source,
             sinks,
         })
+    }
+}
+
+impl PipelineHandle {
+    /// Names each sink whose database has begun another timeline after the pipeline wrote to it. It may have lost
+    /// messages that the ledger counts as done.
+    async fn failovers(
+        &self,
+        store: &Store,
+        sinks: &[SinkInfo],
+        partitions: &[PartitionAudit],
+        since: Option<WallTime>,
+    ) -> Result<Vec<String>> {
+        let (storage, mut doubts) = (&self.node.storage, Vec::new());
+        let (restoring, now) = (storage.restoring(), storage.clock.wall());
+        let since = since.unwrap_or_else(|| minute_of(now, storage.config.retention));
+        let restored_at = restoring.mark(PART, restoring::Mark::Restored).unwrap_or(0);
+        for (kind, part) in [("job", "jobs"), ("events", "events")] {
+            let failover = restoring.mark(part, restoring::Mark::Failover);
+            let at_ms = failover.filter(|it| *it > restored_at).unwrap_or(0) / 1_000;
+            let sink = sinks.iter().find(|it| it.description.kind == kind);
+            let Some(sink) = sink.filter(|_| at_ms > since.as_millis()) else { continue };
+            let next_minute = minute_of(WallTime::from_millis(at_ms + 60_000), Duration::ZERO);
+            for partition in partitions {
+                let mark = store.mark(self.name(), &partition.name, next_minute).await?;
+                if mark.map_or(partition.counts, |it| it.counts).done > 0 {
+                    let seconds = now.as_millis().saturating_sub(at_ms) / 1_000;
+                    doubts.push(format!(
+                        "PostgreSQL failed over or was restored {seconds} s ago, so the sink {:?} may lack earlier \
+                         messages: if it has lost commits, run `purlin pipeline rewind`",
+                        sink.name
+                    ));
+                    break;
+                }
+            }
+        }
+        Ok(doubts)
     }
 }
 

@@ -26,7 +26,8 @@
 //! that it has inserted itself, until the request timeout after their insert.
 //!
 //! While the store is full, rows wait. A row that the store refuses for another reason stays in the
-//! table and does not delay other rows:
+//! table and does not delay other rows. That of a draining queue is tried again when the queue resumes.
+//! For the others:
 //!
 //! ```sql
 //! SELECT id, job, error FROM purlin_outbox WHERE error IS NOT NULL;

@@ -11,9 +11,6 @@ const RECORD: &str = "
     INSERT INTO purlin_formats AS known
     VALUES ('purlin_timeline', 1, ':name ' || CASE WHEN :number > 1 THEN :now ELSE 0 END)
     ON CONFLICT (name) DO UPDATE SET id = ':name ' || :now WHERE split_part(known.id, ' ', 1) <> ':name'";
-/// The server's number of its timeline. The control file has a new one only after a checkpoint.
-pub(super) const WAL_TIMELINE: &str =
-    "('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint";
 const NOW: &str = "(extract(epoch FROM clock_timestamp()) * 1000000)::bigint";
 
 /// One history of a database. A failover, a recovery to a point in time and the restore of a dump begin a new one.
@@ -40,17 +37,17 @@ impl Connection {
     /// # Errors
     /// The connection has failed.
     #[purlin_macros::compiled_once]
-    pub async fn timeline(&mut self) -> sqlx::Result<Timeline> {
+    pub(super) async fn timeline(&mut self) -> sqlx::Result<Timeline> {
         let number =
             |row: &sqlx::postgres::PgRow, at: usize| row.try_get(at).map(i64::cast_unsigned);
         let started_at =
             number(&self.transact_row(&format!("SELECT {}", Timeline::STARTED_AT)).await?, 0)?;
-        let read = format!(
-            "SELECT system_identifier, {WAL_TIMELINE},
+        // The control file has a new timeline only after a checkpoint.
+        let read = "SELECT system_identifier,
+            ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint,
             (SELECT oid FROM pg_database WHERE datname = current_database())::bigint,
-            coalesce(to_regclass('purlin_formats')::oid, 0)::bigint FROM pg_control_system()"
-        );
-        let Some(row) = self.unless_refused(&read).await? else {
+            coalesce(to_regclass('purlin_formats')::oid, 0)::bigint FROM pg_control_system()";
+        let Some(row) = self.unless_refused(read).await? else {
             return Ok(Timeline { started_at, ..Timeline::default() });
         };
         let (system, timeline) = (number(&row, 0)?, number(&row, 1)?);

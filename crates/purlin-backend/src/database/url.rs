@@ -59,7 +59,7 @@ impl DatabaseUrl {
     #[doc(hidden)]
     #[must_use]
     pub fn refusing_loss(self, host: &Host, store: StoreTables) -> Self {
-        let check = AssertUnwindSafe(LossCheck { store, host: host.downgrade() });
+        let check = AssertUnwindSafe(LossCheck::new(host, store));
         Self { loss_check: Some(Arc::new(check)), ..self }
     }
 

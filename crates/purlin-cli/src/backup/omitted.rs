@@ -38,11 +38,11 @@ pub(super) fn narrowed(targets: &Selection, limits: &Selection, contents: &Conte
     narrow
 }
 
-/// Whether [`skipped`], [`outboxes`] and [`senders`] can find anything. They need a further pass over the file.
+/// Whether [`skipped`], [`outboxes`], [`senders`] and [`subscriptions`] can find anything. They need a further pass over the file.
 pub(super) fn needs_check(selection: &Selection) -> bool {
     selection.skip.iter().any(|it| is_named_by_user(it))
         || selection.only.iter().any(|it| it.starts_with("tables/"))
-        || (has_sinks(selection) && !selection.has(PIPELINES))
+        || (has_sinks(selection) && !(selection.has(PIPELINES) && selection.has("events")))
 }
 
 fn has_sinks(selection: &Selection) -> bool {
@@ -63,6 +63,20 @@ pub(super) fn senders(selection: &Selection, all: &Contents) -> Option<String> {
         format!(
             "jobs and events that were on their way at the backup may be missing: to deliver them again, \
              restore this file with --only {parts} --overwrite into the cluster that has those parts, and with --paused during a pause"
+        )
+    })
+}
+
+/// Names the scopes whose subscriptions may have enqueued jobs after the backup, if only the jobs are selected.
+pub(super) fn subscriptions(selection: &Selection, all: &Contents) -> Option<String> {
+    let scopes = all.0.iter().filter(|(part, tally)| {
+        tally.counts.contains_key("subscription") && !selection.has(part) && !selection.skips(part)
+    });
+    let scopes = Vec::from_iter(scopes.map(|it| it.0.as_str())).join(",");
+    (selection.has("jobs") && !scopes.is_empty()).then(|| {
+        format!(
+            "the jobs that triggers and subscriptions have enqueued since the backup are not restored: to return all \
+             subscriptions to their positions at the backup, restore this file with --only {scopes} --overwrite"
         )
     })
 }
@@ -151,6 +165,16 @@ mod tests {
         let note = |only| senders(&Selection::parse(only, None).unwrap(), &all);
         assert!(note(Some("events/shop")).unwrap().contains("--only pipelines,tables/_outbox "));
         assert_eq!([note(None), note(Some("keys"))], [None, None]);
+    }
+
+    #[test]
+    fn the_scopes_with_subscriptions_are_named_if_only_the_jobs_are_selected() {
+        let mut all = Contents::default();
+        all.of("events/shop").count("subscription", 1);
+        all.of("events/logs").count("event", 1);
+        let note = |only| subscriptions(&Selection::parse(Some(only), None).unwrap(), &all);
+        assert!(note("jobs").unwrap().contains("--only events/shop --overwrite"));
+        assert_eq!([note("jobs,events"), note("keys")], [None, None]);
     }
 
     #[test]

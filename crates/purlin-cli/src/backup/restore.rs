@@ -176,6 +176,7 @@ impl Plan {
             check_selected(omitted::skipped(&selection, &all), &all, &path)?;
             notes = omitted::outboxes(&selection, &all.contents);
             notes.extend(omitted::senders(&selection, &all.contents));
+            notes.extend(omitted::subscriptions(&selection, &all.contents));
         }
         let lists_history = args.overwrite && selection.has("jobs");
         let mut edit = Edit { selection, new_name, lists_history, ..Edit::default() };

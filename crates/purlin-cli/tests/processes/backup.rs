@@ -550,6 +550,31 @@ fn overwrite_names_the_jobs_that_have_ended_only_in_the_backup() {
 }
 
 #[test]
+fn jobs_do_not_move_back_to_a_store_that_has_their_earlier_state() {
+    let mut cluster = Cluster::start(1);
+    cluster.sandbox.wait_for_output("jobs enqueue mail", "");
+    wait_until("the cluster has founded its history", TIMEOUT, || {
+        cluster.sandbox.json("backup file")["summary"].get("history").map(drop)
+    });
+    let move_to = |cluster: &mut Cluster, store: &str| {
+        fs::remove_file(cluster.dir().join("n1/data/work_store")).unwrap();
+        cluster.sandbox.env = vec![("PURLIN_WORK__STORE", store.to_owned())];
+        crate::backup_postgres::restart(cluster);
+        cluster.sandbox.wait_for_output("jobs ls", "");
+    };
+    let restore = "restore file --only jobs --overwrite";
+    move_to(&mut cluster, "embedded");
+    for line in [restore, "jobs cancel 1", "backup file --only jobs"] {
+        cluster.sandbox.expect_exit(0, line);
+    }
+    move_to(&mut cluster, "replicated");
+    assert!(cluster.sandbox.expect_exit(1, restore).contains("stale_jobs"));
+    for line in ["jobs cancel 1", "jobs delete 1", restore] {
+        cluster.sandbox.expect_exit(0, line);
+    }
+}
+
+#[test]
 fn overwrite_adds_to_the_history_of_a_flag() {
     let cluster = Cluster::start(1);
     let user = &cluster.sandbox;

@@ -13,6 +13,7 @@ use crate::support::{Cluster, Sandbox, TIMEOUT, code_and_output, has_exited, wai
 
 const STORES: &[&str] = &["PURLIN_EVENTS__POSTGRES_URL_FILE", "PURLIN_WORK__POSTGRES_URL_FILE"];
 const OUTBOX: &[&str] = &["PURLIN_WORK__OUTBOX_URL_FILE"];
+const DROP_ALL: &str = "DROP SCHEMA public CASCADE; CREATE SCHEMA public";
 const INSERT_STUCK_ROWS: &str = r#"
     CREATE FUNCTION skip() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
     CREATE TRIGGER stuck BEFORE UPDATE ON purlin_outbox FOR EACH ROW EXECUTE FUNCTION skip();
@@ -63,7 +64,23 @@ fn run(program: &str, url: &str, arguments: &[&str]) {
     });
 }
 
-fn restart(cluster: &mut Cluster) {
+/// Starts `nodes` whose `settings` name a new database, with the work file `work`. Returns them with the URL.
+fn with_work_file(
+    server: &Server,
+    nodes: u16,
+    settings: &[&'static str],
+    work: &str,
+) -> (Cluster, String) {
+    let (mut sandbox, url) = (Sandbox::new(), server.1.block_on(server.0.create_database("shop")));
+    fs::write(sandbox.path("work.toml"), work).unwrap();
+    fs::write(sandbox.path("url"), &url).unwrap();
+    for name in settings {
+        sandbox.env.push((name, sandbox.path("url").display().to_string()));
+    }
+    (Cluster::start_with(sandbox, nodes, &["--work", "work.toml"]), url)
+}
+
+pub(crate) fn restart(cluster: &mut Cluster) {
     let pid = cluster.pid(1);
     cluster.signal(1, nix::sys::signal::Signal::SIGKILL);
     wait_until("the node has ended", TIMEOUT, || has_exited(pid).then_some(()));
@@ -240,7 +257,7 @@ fn with_lost_database(server: &Server, name: &str) -> Cluster {
     for line in ["eventstore append Noted 1", "jobs enqueue mail", "backup file"] {
         cluster.sandbox.wait_for_output(line, "");
     }
-    run("psql", &url, &["-c", "DROP SCHEMA public CASCADE; CREATE SCHEMA public"]);
+    run("psql", &url, &["-c", DROP_ALL]);
     cluster
 }
 
@@ -326,12 +343,7 @@ fn the_history_of_jobs_moves_to_postgresql_and_back() {
 #[test]
 fn no_member_and_no_outbox_uses_the_database_before_its_dump_is_loaded() {
     let Some(server) = Server::start() else { return };
-    let (mut sandbox, url) = (Sandbox::new(), server.1.block_on(server.0.create_database("shop")));
-    fs::write(sandbox.path("url"), &url).unwrap();
-    for name in [STORES[0], OUTBOX[0]] {
-        sandbox.env.push((name, sandbox.path("url").display().to_string()));
-    }
-    let cluster = Cluster::start_with(sandbox, 3, &[]);
+    let (cluster, url) = with_work_file(&server, 3, &[STORES[0], OUTBOX[0]], "");
     let (user, dump) = (&cluster.sandbox, cluster.sandbox.path("dump").display().to_string());
     user.wait_for_output("--node n1 eventstore append Noted 1", "");
     let has_mark =
@@ -340,7 +352,7 @@ fn no_member_and_no_outbox_uses_the_database_before_its_dump_is_loaded() {
         (1..=3).try_for_each(|it| has_mark(it).map(drop))
     });
     run("pg_dump", &url, &["-Fc", "-f", &dump]);
-    run("psql", &url, &["-c", "DROP SCHEMA public CASCADE; CREATE SCHEMA public"]);
+    run("psql", &url, &["-c", DROP_ALL]);
     let append = "--node n3 eventstore append Noted 2";
     assert!(user.expect_exit(1, append).contains("lacks the events"));
     run("pg_restore", &url, &["--section=pre-data", "--section=data", &dump]);
@@ -369,15 +381,80 @@ fn the_loss_of_a_database_that_another_member_still_uses_is_not_accepted() {
 #[test]
 fn a_running_node_applies_its_work_file_to_the_replacement_of_its_database() {
     let Some(server) = Server::start() else { return };
-    let (mut sandbox, url) = (Sandbox::new(), server.1.block_on(server.0.create_database("shop")));
     let text = "jobs.mail.command = ['true']\ncron.nightly = {schedule = '@daily', job = 'mail'}";
-    fs::write(sandbox.path("work.toml"), text).unwrap();
-    fs::write(sandbox.path("url"), &url).unwrap();
-    sandbox.env.push((STORES[1], sandbox.path("url").display().to_string()));
-    let cluster = Cluster::start_with(sandbox, 1, &["--work", "work.toml"]);
+    let (cluster, url) = with_work_file(&server, 1, &STORES[1..], text);
     for _ in 0..2 {
         cluster.sandbox.wait_for_output("cron ls", "nightly");
-        run("psql", &url, &["-c", "DROP SCHEMA public CASCADE; CREATE SCHEMA public"]);
+        run("psql", &url, &["-c", DROP_ALL]);
         assert!(cluster.sandbox.expect_exit(0, "restore --abandon").ends_with("empty: jobs"));
     }
+}
+
+#[test]
+fn a_node_with_an_empty_disk_creates_no_table_in_place_of_the_lost_ones() {
+    let Some(server) = Server::start() else { return };
+    let (mut cluster, url) = with_work_file(&server, 3, &STORES[1..], "");
+    cluster.sandbox.wait_for_output("--node n2 jobs enqueue mail", "");
+    run("psql", &url, &["-c", DROP_ALL]);
+    crate::catalogue::wipe(&cluster, 3);
+    cluster.start_node(3);
+    cluster.sandbox.wait_for_output("--node n3 kv put a 1", "");
+    assert!(
+        cluster.sandbox.expect_exit(1, "--node n3 jobs enqueue mail").contains("lacks the jobs")
+    );
+}
+
+#[test]
+fn a_trigger_outlasts_a_dump_that_is_loaded_over_its_tables() {
+    let Some(server) = Server::start() else { return };
+    let text = "jobs.ship.command = ['true']\ntriggers = [{subscription = 'ship', job = 'ship', from = 'start'}]";
+    let (cluster, url) = with_work_file(&server, 1, &STORES[..1], text);
+    let (user, dump) = (&cluster.sandbox, cluster.sandbox.path("dump").display().to_string());
+    user.wait_for_output("eventstore append Placed 1", "");
+    user.wait_for_output("jobs show 1", "ship");
+    run("pg_dump", &url, &["-Fc", "-f", &dump]);
+    // One transaction, so that the node's connections do not fail for a missing table.
+    run("pg_restore", &url, &["--clean", "--single-transaction", "--section=pre-data", &dump]);
+    let log = || fs::read_to_string(cluster.dir().join("n1/log")).unwrap();
+    wait_until("the node has read the empty tables", TIMEOUT, || {
+        let (_, status, _) = code_and_output(&user.run(&["status"]));
+        (status.contains("lack their indexes") || log().contains("was removed")).then_some(())
+    });
+    run("pg_restore", &url, &["--section=data", "--section=post-data", &dump]);
+    user.wait_for_output("eventstore append Placed 2", "");
+    user.wait_for_output("jobs show 2", "ship");
+}
+
+#[test]
+fn the_audit_doubts_a_sink_whose_database_has_gone_back() {
+    let Some(server) = Server::start() else { return };
+    let text = "jobs.bill.command = ['true']\npipelines.bill = {source = {events = 'default'}, sink = {job = 'bill'}}";
+    let (cluster, url) = with_work_file(&server, 1, &STORES[1..], text);
+    let (user, dump) = (&cluster.sandbox, cluster.sandbox.path("dump").display().to_string());
+    user.wait_for_output("jobs ls", "");
+    run("pg_dump", &url, &["--clean", "-f", &dump]);
+    user.wait_for_output("eventstore append Placed 1", "");
+    user.wait_for_output("--output json pipeline audit bill", r#""done":1"#);
+    assert_eq!(user.json("pipeline audit bill")["verdict"], "no_hole");
+    user.expect_exit(0, "backup file");
+    run("psql", &url, &["--single-transaction", "-v", "ON_ERROR_STOP=1", "-f", &dump]);
+    wait_until("the audit has a doubt", TIMEOUT, || {
+        let (_, audit, _) = code_and_output(&user.run(&["pipeline", "audit", "bill"]));
+        audit.contains("may lack earlier messages").then_some(())
+    });
+    user.expect_exit(0, "restore file --only jobs,pipelines --overwrite");
+    assert_eq!(user.json("pipeline audit bill")["verdict"], "no_hole");
+}
+
+#[test]
+fn the_row_of_a_draining_queue_is_in_a_backup_and_becomes_a_job_when_the_queue_resumes() {
+    let Some(server) = Server::start() else { return };
+    let (cluster, url) = server.node("old", OUTBOX);
+    let user = &cluster.sandbox;
+    user.expect_exit(0, "jobs queues drain default --create");
+    run("psql", &url, &["-c", r#"INSERT INTO purlin_outbox (job) VALUES ('{"kind": "mail"}')"#]);
+    run("psql", &url, &["-c", "SELECT 1 / count(error) FROM purlin_outbox"]);
+    assert!(user.expect_exit(0, "backup file").contains("1 outbox row"));
+    user.expect_exit(0, "jobs queues resume default");
+    user.wait_for_output("jobs ls", "mail");
 }

@@ -86,7 +86,7 @@ impl Pool {
     pub(super) async fn timeline(&self) -> Result<Timeline, StoreError> {
         let mut tx = self.begin().await?;
         tx.connection.run("ROLLBACK").await?;
-        let timeline = tx.connection.timeline().await?;
+        let timeline = self.database.timeline(&mut tx.connection).await?;
         self.idle.lock().push(tx.connection);
         Ok(timeline)
     }

@@ -283,7 +283,14 @@ impl Consumer {
     }
 
     async fn pass(&self) -> Result<Pass, EventError> {
-        let state = State::load(&self.scope, &self.name, Freshness::Monotonic).await;
+        let mut state = State::load(&self.scope, &self.name, Freshness::Monotonic).await;
+        if matches!(state, Err(EventError::NotFound(_)))
+            && self.scope.0.backend.kind == purlin_backend::StoreKind::Postgres
+        {
+            // This fails while a dump is being loaded, whose rows may not have arrived yet.
+            self.scope.backend().await?.origin().await?;
+            state = State::load(&self.scope, &self.name, Freshness::Monotonic).await;
+        }
         if self.progress.lock().losses != self.scope.losses() {
             return Box::pin(self.declare_again()).await.map(|()| Pass::Again);
         }

@@ -9,9 +9,9 @@ use std::{
 use purlin_cluster::{MemberCallError, Selector};
 use purlin_core::{NodeId, watch};
 use purlin_net::rpc::{CallError, Method, Rejection};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
-use super::Record;
+use super::{Mark, Record};
 use crate::{BoxError, Host, WeakHost};
 
 pub(crate) const METHOD: &str = "purlin.restore";
@@ -19,6 +19,7 @@ pub(crate) const METHOD: &str = "purlin.restore";
 const EXCHANGE: Method<String, String> = Method::new(METHOD);
 const FILE: &str = "restore";
 const CALL_WITHIN: Duration = Duration::from_secs(3);
+const JOIN_WITHIN: Duration = Duration::from_secs(10);
 /// How soon a neighbour that has started gets the record of an unfinished restore, and of an ended one.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
 
@@ -86,10 +87,29 @@ impl Host {
         }
     }
 
-    /// Raises some of [`Record::marks`] on this node, which then sends them to the others.
-    pub async fn raise_marks(&self, marks: impl Iterator<Item = (String, u64)> + Send) {
+    /// Raises marks of `part` on this node, which then sends them to the others.
+    #[purlin_macros::compiled_once]
+    pub async fn raise_marks(&self, part: &str, marks: Vec<(Mark, u64)>) {
+        let mut raised = Record::default();
+        marks.into_iter().for_each(|(mark, number)| raised.raise(part, mark, number));
         if self.rpc().is_ok() {
-            self.merge(Record { marks: marks.collect(), ..Record::default() }).await;
+            self.merge(raised).await;
+        }
+    }
+
+    /// Gets the marks of the other members. A node that has just started first waits until it has joined them.
+    #[purlin_macros::compiled_once]
+    pub async fn fetch_marks(&self) {
+        let Ok(rpc) = self.rpc() else { return };
+        let deadline = Instant::now() + JOIN_WITHIN;
+        while rpc.cluster().is_joining() && Instant::now() < deadline {
+            sleep(PAUSES.0).await;
+        }
+        let own = self.restoring().0.record.borrow().encode();
+        for (_, theirs) in rpc.multi_call(&Selector::all(), EXCHANGE, &own, CALL_WITHIN).await {
+            if let Ok(theirs) = theirs {
+                self.accept(&theirs).await.ok();
+            }
         }
     }
 

@@ -75,16 +75,16 @@ impl Snapshot {
         Ok(snapshot)
     }
 
-    /// Finds out which of the selected parts have data. Only a cut can read the application's Raft groups.
+    /// Finds out which of the selected parts have data.
     pub(super) async fn survey(
         node: &Node,
         mut selection: Selection,
-        with_groups: bool,
+        needs_cut: bool,
     ) -> Result<BackupSummary, Problem> {
         // A restore does not write to the outbox.
         selection.skip.push("jobs/outbox".to_owned());
         let groups = check_node(node, &selection).await?;
-        let cut = if with_groups { super::cut::take(node).await? } else { None };
+        let cut = if needs_cut { super::cut::take(node).await? } else { None };
         let source = Source::new(cut, selection, false);
         let Self { mut summary, source, .. } =
             Self::read(node, source, groups, super::parts::Early::new()).await?;
@@ -120,6 +120,8 @@ impl Snapshot {
             cluster: node.config().cluster.name.to_string(),
             cell: node.host().settings().text("cells.name"),
             history: [history(&node), databases(&source).await].concat(),
+            #[cfg(feature = "work")]
+            job_store: super::jobs::store_kind(&node).filter(|_| !jobs.is_empty()),
             node: node.id().name.to_string(),
             taken_at_ms,
             omitted_groups: groups.into_iter().collect(),

@@ -36,6 +36,9 @@ pub struct BackupSummary {
     /// PostgreSQL databases begin with `db-`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub history: Vec<String>,
+    /// The kind of the job store: `embedded`, `replicated` or `postgres`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job_store: Option<String>,
     /// The node that took the backup.
     pub node: String,
     /// When the backup was taken, in Unix milliseconds.

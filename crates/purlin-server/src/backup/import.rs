@@ -135,11 +135,13 @@ async fn prepare(
         let reason = format!("lacks the feature {name}, which the backup needs");
         return Err(partial_node(host.node(), &reason));
     }
-    let with_groups = summary.parts.iter().any(|it| it == "coordination");
+    // Only a cut can read the application's Raft groups, and the ids of databases.
+    let needs_cut = summary.parts.iter().any(|it| it == "coordination")
+        || (request.overwrite && summary.job_store.as_deref() == Some("postgres"));
     let mut readable = selection.clone();
     readable.skip.extend(lost.iter().map(|it| (*it).to_owned()));
-    let BackupSummary { counts: existing, parts, .. } =
-        Snapshot::survey(host.node(), readable, with_groups).await?;
+    let own = Snapshot::survey(host.node(), readable, needs_cut).await?;
+    let (existing, parts) = (own.counts, &own.parts);
     let mut merged = Vec::from_iter(parts.iter().map(|it| contents::part_of(it).to_owned()));
     let mut found = Vec::from_iter(merged.iter().map(|name| format!("data of {name}")));
     if existing != BackupCounts::default() {
@@ -160,6 +162,16 @@ async fn prepare(
             format!("data in {selection}")
         };
         return Err(not_empty(&found));
+    }
+    #[cfg(feature = "work")]
+    if jobs > 0
+        && let Some(id) = super::jobs::find_stale(host.node(), summary, &own).await?
+    {
+        let detail = format!(
+            "the jobs of this store, such as {id}, are from before the cluster used the store of the backup, so they may \
+             have ended there: cancel and delete them first"
+        );
+        return Err(refusal("stale_jobs", detail));
     }
     #[cfg(feature = "programs")]
     if summary.counts.programs > 0 && host.node().programs().hosts().is_empty() {

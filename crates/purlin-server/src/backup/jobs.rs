@@ -7,7 +7,9 @@ use purlin::{
     host::{BackupError, Page, cut::Source},
     work::{
         Work, WorkCapability, WorkError, WorkStore, backup,
-        engine::{Command, Query, QueryResult, Retention, paused_cron_in_backup},
+        engine::{
+            Command, JobFilter, JobState, Query, QueryResult, Retention, paused_cron_in_backup,
+        },
         store::StoreError,
     },
 };
@@ -17,7 +19,11 @@ use purlin_route::Problem;
 use purlin_work_front::work_problem;
 use tokio::time::timeout;
 
-use super::{contents::JOBS, export::partial_node, format::Record};
+use super::{
+    contents::JOBS,
+    export::partial_node,
+    format::{BackupSummary, Record},
+};
 
 /// Replies once the member has stored the retention of its settings.
 const STORE_RETENTION: Method<(), ()> = Method::new("purlin.backup.job-retention");
@@ -73,6 +79,44 @@ pub(super) async fn read(
     };
     read.or_else(|error| source.omit([JOBS.to_owned()], error).map(|()| Vec::new()))
         .map_err(work_problem)
+}
+
+pub(super) fn store_kind(node: &Node) -> Option<String> {
+    Some(node.host().started::<WorkCapability>()?.parts().1.as_str().to_owned())
+}
+
+/// Returns an unfinished job that the store has kept while its cluster used the store of `backup`. `own` describes the
+/// cluster's present data.
+pub(super) async fn find_stale(
+    node: &Node,
+    backup: &BackupSummary,
+    own: &BackupSummary,
+) -> Result<Option<u64>, Problem> {
+    let shares = |is_database: bool| {
+        let mut ids = backup.history.iter().filter(|it| it.starts_with("db-") == is_database);
+        ids.any(|it| own.history.contains(it))
+    };
+    let is_other = match backup.job_store.as_deref() {
+        Some("postgres") if own.job_store == backup.job_store => !shares(true),
+        kind => kind.is_some() && own.job_store != backup.job_store,
+    };
+    let restored_at = node.host().restoring().restored_at(JOBS).unwrap_or(0);
+    if !is_other || !shares(false) || restored_at / 1_000 > backup.taken_at_ms {
+        return Ok(None);
+    }
+    let (mut filter, mut cursor) = (JobFilter::default(), None);
+    filter.states.extend(JobState::ALL.into_iter().filter(|it| !it.is_ended()));
+    loop {
+        let query = Query::List { filter: filter.clone(), cursor, limit: u32::MAX };
+        let QueryResult::List(page) = node.jobs().query(query).await.map_err(work_problem)? else {
+            return Ok(None);
+        };
+        let stale = page.jobs.iter().find(|it| it.created_at < backup.taken_at_ms);
+        if stale.is_some() || page.next.is_none() {
+            return Ok(stale.map(|it| it.id));
+        }
+        cursor = page.next;
+    }
 }
 
 /// Whether `node` has jobs that no other node has.

@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 use purlin::{
     Node,
     host::{
-        restoring::{Record, exempt},
+        restoring::{Mark, Record, exempt},
         selection::Selection,
     },
 };
@@ -121,8 +121,8 @@ pub(super) async fn accept(node: &Node, mut record: Record, lost: &[&str]) -> Re
         sleep(REQUESTS_END_WITHIN).await;
     }
     for part in lost {
-        let earlier = node.host().restoring().mark(&format!("{part}/lost")).unwrap_or(0);
-        record.accept_loss(part, (node.clock().wall().as_millis() * 1_000).max(earlier + 1));
+        let earlier = node.host().restoring().mark(part, Mark::Lost).unwrap_or(0);
+        record.raise(part, Mark::Lost, (node.clock().wall().as_millis() * 1_000).max(earlier + 1));
     }
     state::record(node, record).await.map(drop)
 }

@@ -3,7 +3,10 @@
 use axum::http::{StatusCode, Uri};
 use purlin::{
     Node,
-    host::{restoring::Record, selection::Selection},
+    host::{
+        restoring::{Mark, Record},
+        selection::Selection,
+    },
 };
 use purlin_access::Service;
 use purlin_core::{Advice, Outcome};
@@ -17,6 +20,8 @@ use super::{
     loss,
 };
 use crate::access::query_pairs;
+
+const PIPELINES: &str = "pipelines";
 
 /// An unfinished restore. Until it ends, its parts refuse clients and their background work waits.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -83,12 +88,21 @@ pub(crate) async fn update(node: &Node, state: RestoreState) -> Result<(), Probl
     let held = holds_work.then(|| before.held.clone().unwrap_or_else(|| pending.clone()));
     let held = held.map(with_pipelines);
     let pending = held.clone().filter(|_| is_paused).unwrap_or(pending);
-    record(node, Record { pending, pages_done, is_paused, held, ..before }).await.map(drop)
+    let mut next = Record { pending, pages_done, is_paused, held, ..before.clone() };
+    mark_pipelines(node, &before, &mut next);
+    record(node, next).await.map(drop)
+}
+
+/// Notes in `next` that the ledgers of pipelines are as old as their sinks, if `restore` has them. Their audit would
+/// otherwise take a timeline that this restore has begun for a failover.
+fn mark_pipelines(node: &Node, restore: &Record, next: &mut Record) {
+    if restore.restored_at.get(PIPELINES) == Some(&restore.began_at) {
+        next.raise(PIPELINES, Mark::Restored, node.clock().wall().as_millis() * 1_000);
+    }
 }
 
 /// Adds the pipelines to a pause of all events or jobs, which they read and write.
 fn with_pipelines(mut held: Selection) -> Selection {
-    const PIPELINES: &str = "pipelines";
     if (held.has("events") || held.has(JOBS)) && !held.has(PIPELINES) && !held.skips(PIPELINES) {
         held.only.push(PIPELINES.to_owned());
     }
@@ -116,10 +130,13 @@ pub(crate) async fn end(
         return Err(unfinished(StatusCode::CONFLICT, before.explain()));
     }
     // The original cluster may still run the jobs, so an abandoned restore stays paused.
-    let next = match before.held.clone().filter(|_| id.is_none() && !before.is_paused) {
+    let mut next = match before.held.clone().filter(|_| id.is_none() && !before.is_paused) {
         Some(pending) => Record { pending, is_paused: true, ..before.clone() },
         None => Record::default(),
     };
+    if id.is_some() {
+        mark_pipelines(node, &before, &mut next);
+    }
     record(node, next).await.map(|_| RestoreState::of(before))
 }
 

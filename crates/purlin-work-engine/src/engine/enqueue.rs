@@ -180,9 +180,7 @@ impl Engine {
     pub(super) fn check_not_draining(&self, job: &NewJob) -> Result<()> {
         let name = self.queue_of(job);
         if self.queue_names.number(name).is_some_and(|queue| self.queue(queue).settings.draining) {
-            return Err(
-                Conflict.with(format!("queue {name:?} is draining: resume it to accept new jobs"))
-            );
+            return Err(Refusal::draining(name));
         }
         Ok(())
     }

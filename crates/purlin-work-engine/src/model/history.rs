@@ -82,6 +82,14 @@ impl Command {
 }
 
 impl Refusal {
+    /// Returns the refusal of a new job for `queue`, which is draining.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn draining(queue: &str) -> Self {
+        RefusalKind::Conflict
+            .with(format!("queue {queue:?} is draining: resume it to accept new jobs"))
+    }
+
     /// Returns the refusal of a command whose [`Command::Check`] is stale.
     #[must_use]
     pub fn stale_check() -> Self {

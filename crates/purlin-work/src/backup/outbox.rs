@@ -87,7 +87,7 @@ pub(super) async fn restore(
     }
     for reply in store.execute(&commands).await.map_err(unavailable)? {
         match reply.into_result() {
-            Err(refusal) if refusal.kind == RefusalKind::Full => {
+            Err(refusal) if matches!(refusal.kind, RefusalKind::Full | RefusalKind::Conflict) => {
                 return Err(BackupError::Refused(refusal.message));
             }
             // The original store has refused it too.

@@ -10,7 +10,7 @@
 use std::{convert::Infallible, sync::Arc};
 
 use parking_lot::Mutex;
-use purlin_work_engine::{Command, NewJob, Query, QueryResult, RefusalKind, Reply};
+use purlin_work_engine::{Command, NewJob, Query, QueryResult, Refusal, RefusalKind, Reply};
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, Row as _, postgres::PgRow, query};
 use tokio::time::{Instant, sleep};
@@ -54,6 +54,9 @@ const KEEP: &str = "
     WHERE id = ANY ($1)";
 
 const DELETE: &str = "DELETE FROM purlin_outbox WHERE import = $1";
+
+/// Selects the rows that only wait for a draining queue.
+pub(super) const HAS_DRAINING_QUEUE: &str = "error LIKE 'queue % is draining: %'";
 
 const READ_FAILED: &str = "
     SELECT count(*) OVER (), format('row %s: %s', id, error)
@@ -167,6 +170,7 @@ impl Drain {
             let is_check = Instant::now() >= check_at;
             if is_check {
                 check_at = Instant::now() + CHECK_INTERVAL;
+                self.retry_resumed(&mut session.connection).await?;
                 self.count_failed(&mut session.connection).await?;
                 // A failure of the store matters only when rows wait.
                 drop(self.report(&mut session).await);
@@ -311,6 +315,26 @@ impl Drain {
             }
             reply => reply,
         })
+    }
+
+    /// Clears the error of the rows whose queue no longer drains.
+    async fn retry_resumed(&self, connection: &mut Connection) -> Result<(), StoreError> {
+        if self.status.lock().failed_rows == 0 {
+            return Ok(());
+        }
+        let Ok(QueryResult::Queues(queues)) = self.store.query(&Query::Queues).await else {
+            return Ok(());
+        };
+        let draining = queues.iter().filter(|it| it.settings.draining);
+        let errors = Vec::from_iter(draining.map(|it| Refusal::draining(&it.name).message));
+        let retry = format!(
+            "UPDATE purlin_outbox SET error = NULL WHERE error IS NOT NULL AND {HAS_DRAINING_QUEUE} AND error <> ALL ($1)"
+        );
+        if connection.try_begin(TABLE).await? {
+            connection.rows(query(AssertSqlSafe(retry)).bind(errors)).await?;
+            connection.run("COMMIT").await?;
+        }
+        Ok(())
     }
 
     async fn count_failed(&self, connection: &mut Connection) -> Result<(), StoreError> {

@@ -8,7 +8,7 @@ use purlin_host::{
 use purlin_work_engine::{NewJob, Query, QueryResult};
 use sqlx::Row as _;
 
-use super::drain::{CREATED_AT, ROW_BYTES_MAX, parse};
+use super::drain::{CREATED_AT, HAS_DRAINING_QUEUE, ROW_BYTES_MAX, parse};
 use crate::{
     backup::outbox::{FORMAT, PART, Rows},
     store::{
@@ -74,7 +74,8 @@ impl Export {
         let read = format!(
             "SELECT id, {CREATED_AT}, coalesce(import, 0), CASE WHEN octet_length(job) <= {ROW_BYTES_MAX} THEN job END
             FROM (SELECT *, sum(octet_length(job)) OVER (ORDER BY id) - octet_length(job) AS before FROM (
-                SELECT * FROM purlin_outbox WHERE id > {} AND error IS NULL ORDER BY id LIMIT {PAGE_ROWS}) AS waiting
+                SELECT * FROM purlin_outbox WHERE id > {} AND (error IS NULL OR {HAS_DRAINING_QUEUE})
+                ORDER BY id LIMIT {PAGE_ROWS}) AS waiting
             ) AS sized WHERE before < {ROW_BYTES_MAX} ORDER BY id",
             pass.after
         );

@@ -106,7 +106,7 @@ impl PostgresStore {
         let database = Database::new(config.url)?;
         let mut connection = database.connect().await?;
         let installation = install(&database, &mut connection).await?.into();
-        let timeline = parking_lot::Mutex::new(connection.timeline().await?);
+        let timeline = parking_lot::Mutex::new(database.timeline(&mut connection).await?);
         let reading = Arc::new(parking_lot::Mutex::new((Position::default(), Instant::now())));
         let session = Session { connection: Some(connection), ..Session::default() };
         let inner = Arc::new(Inner {
@@ -229,12 +229,12 @@ impl Inner {
     }
 
     async fn read_timeline(&self, connection: &mut Connection) -> Result<(), StoreError> {
-        let timeline = connection.timeline().await?;
+        let timeline = self.database.timeline(connection).await?;
         // A standby does not tell.
         if timeline.system != 0 && timeline != *self.timeline.lock() {
-            // A promoted standby may never have received the tables.
+            // The database may be the replacement of a lost one.
             self.installation.store(install(&self.database, connection).await?, Ordering::Relaxed);
-            let timeline = connection.timeline().await?;
+            let timeline = self.database.timeline(connection).await?;
             *self.timeline.lock() = timeline;
         }
         Ok(())

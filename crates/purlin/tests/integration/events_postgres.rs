@@ -34,6 +34,23 @@ async fn the_postgres_back_end_conforms_with_and_without_a_pooler() {
     server.crash().await;
 }
 
+/// No command can reach such a node to accept the loss.
+#[tokio::test]
+async fn a_node_without_an_http_server_continues_in_an_empty_database_with_higher_positions() {
+    if !TestPostgres::is_available() {
+        return;
+    }
+    let mut server = TestPostgres::start().await;
+    let (node, _dir) = start(Some(&server.url())).await;
+    let (scope, pool) =
+        (node.event_store().default_scope(), PgPool::connect_lazy(&server.url()).unwrap());
+    scope.append(note(1)).await.unwrap();
+    pool.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public").await.unwrap();
+    assert!(scope.append(note(2)).await.unwrap().last > 1_000_000);
+    node.shutdown().await;
+    server.crash().await;
+}
+
 #[tokio::test]
 async fn events_and_read_models_commit_with_the_rows_of_the_database() {
     if !TestPostgres::is_available() {
