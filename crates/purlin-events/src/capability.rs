@@ -203,8 +203,10 @@ fn database(settings: &Settings, host: Option<&Host>) -> Result<Option<Source>, 
     };
     if let Some(host) = host {
         let (part, tables) = ("events", crate::postgres::TABLES);
-        url = url
-            .refusing_loss(host, purlin_backend::database::StoreTables { part, key: URL, tables });
+        url = url.refusing_loss(
+            host,
+            purlin_backend::database::StoreTables { part, key: URL, tables, optional: &[] },
+        );
     }
     let pool = crate::postgres::Pool::new(url, settings.count("events.postgres_connections"));
     Ok(Some(Source::Postgres(Arc::new(pool.map_err(|error| settings.problem(URL, error))?))))

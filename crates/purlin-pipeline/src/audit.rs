@@ -4,8 +4,11 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use purlin_core::WallTime;
-use purlin_host::restoring;
+use purlin_events::EventsCapability;
+use purlin_host::{BoxError, restoring};
+use purlin_work::WorkCapability;
 use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
 
 use crate::{
     Counts, Description, Hole, Ledger, Notation, Numbering, PipelineError, PipelineHandle,
@@ -17,6 +20,8 @@ use crate::{
 
 /// The marks that are read at once.
 const READS_AT_ONCE: usize = 16;
+/// How long an audit waits for the store of a sink.
+const SINK_WITHIN: Duration = Duration::from_secs(5);
 
 /// What a pipeline has done with the messages of its source, in one interval.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -175,17 +180,26 @@ impl PipelineHandle {
         let since = since.unwrap_or_else(|| minute_of(now, storage.config.retention));
         let restored_at = restoring.mark(PART, restoring::Mark::Restored).unwrap_or(0);
         for (kind, part) in [("job", "jobs"), ("events", "events")] {
+            let sink = sinks.iter().find(|it| it.description.kind == kind);
+            let is_in_postgres = restoring.mark(part, restoring::Mark::Used).is_some();
+            let Some(sink) = sink.filter(|_| is_in_postgres) else { continue };
+            if let Err(why) = self.read_timeline(&sink.description).await {
+                doubts
+                    .push(format!("the store of the sink {:?} does not answer: {why}", sink.name));
+                continue;
+            }
             let failover = restoring.mark(part, restoring::Mark::Failover);
             let at_ms = failover.filter(|it| *it > restored_at).unwrap_or(0) / 1_000;
-            let sink = sinks.iter().find(|it| it.description.kind == kind);
-            let Some(sink) = sink.filter(|_| at_ms > since.as_millis()) else { continue };
+            if at_ms <= since.as_millis() {
+                continue;
+            }
             let next_minute = minute_of(WallTime::from_millis(at_ms + 60_000), Duration::ZERO);
             for partition in partitions {
                 let mark = store.mark(self.name(), &partition.name, next_minute).await?;
                 if mark.map_or(partition.counts, |it| it.counts).done > 0 {
-                    let seconds = now.as_millis().saturating_sub(at_ms) / 1_000;
+                    let seconds = storage.clock.wall().as_millis().saturating_sub(at_ms) / 1_000;
                     doubts.push(format!(
-                        "PostgreSQL failed over or was restored {seconds} s ago, so the sink {:?} may lack earlier \
+                        "a failover or a restore of PostgreSQL was noticed {seconds} s ago, so the sink {:?} may lack earlier \
                          messages: if it has lost commits, run `purlin pipeline rewind`",
                         sink.name
                     ));
@@ -194,6 +208,21 @@ impl PipelineHandle {
             }
         }
         Ok(doubts)
+    }
+
+    /// Makes this node notice a failover of the store of `sink`, which may have been idle since.
+    async fn read_timeline(&self, sink: &Description) -> Result<(), BoxError> {
+        let host = self.node.host.upgrade().ok_or("the node is stopping")?;
+        let read = async {
+            if sink.kind == "job" {
+                host.get::<WorkCapability>()?.start().store().history().await?;
+            } else {
+                let scope = host.get::<EventsCapability>()?.store().scope(&sink.target)?;
+                scope.continues_above(0).await?;
+            }
+            Ok(())
+        };
+        timeout(SINK_WITHIN, Box::pin(read)).await?
     }
 }
 

@@ -98,6 +98,7 @@ impl Capability for PipelinesCapability {
         let storage = Arc::new(Storage::new(tables.clone(), Arc::clone(host.clock()), config));
         let coordination = host.started::<CoordinationCapability>().filter(|_| storage.is_shared());
         let node = Arc::new(Node {
+            host: host.downgrade(),
             id: host.id().clone(),
             members: host.rpc().ok().cloned(),
             fencing: coordination.and_then(|service| service.fencing().cloned()),

@@ -33,6 +33,7 @@ pub struct Pipelines(pub(crate) Arc<Node>);
 
 /// What the pipelines of one node share.
 pub(crate) struct Node {
+    pub(crate) host: purlin_host::WeakHost,
     pub(crate) id: NodeId,
     pub(crate) storage: Arc<Storage>,
     /// `None` on a node without a cluster.

@@ -34,6 +34,21 @@ pub async fn query_at(cut: &Cut, query: &Query) -> Result<QueryResult, WorkError
     Ok(pinned::query(cut, query).await?)
 }
 
+/// Returns the id of the job store's tables at `cut`, if they are in PostgreSQL. A dump and a standby have the same.
+#[cfg_attr(
+    not(feature = "postgres"),
+    expect(unused, clippy::unused_async, reason = "there is no database")
+)]
+pub async fn installation(cut: &Cut) -> Option<Vec<u8>> {
+    #[cfg(feature = "postgres")]
+    {
+        use crate::store::postgres::{LOG, cut::SNAPSHOT};
+        cut.store(SNAPSHOT).ok()?.query(LOG.into()).await.ok()
+    }
+    #[cfg(not(feature = "postgres"))]
+    None
+}
+
 /// Lists the jobs of a page of [`Query::Backup`]. One that has ended may expire or move at any time.
 pub fn list_jobs(page: &[u8], tally: &mut Tally) {
     for job in jobs_in_backup(page).unwrap_or_default() {

@@ -27,6 +27,8 @@ pub struct StoreTables {
     pub key: &'static str,
     /// The names of its tables. Each must have an index, because the indexes show that the load of a dump has ended.
     pub tables: &'static [&'static str],
+    /// Further tables, which need an index if they exist.
+    pub optional: &'static [&'static str],
 }
 
 #[derive(Debug)]
@@ -84,22 +86,23 @@ impl LossCheck {
         Ok(())
     }
 
-    /// Fails while a dump is being loaded, which creates the indexes after all rows.
+    /// Fails while a dump is being loaded, which creates the indexes of a table after its rows.
     async fn has_tables(&self, connection: &mut Connection) -> Result<bool, StoreError> {
-        let StoreTables { part, tables, .. } = self.store;
-        let count = format!(
-            "SELECT count(to_regclass(name)), count(*) FILTER (WHERE EXISTS (SELECT FROM pg_index WHERE indrelid = to_regclass(name)))
-            FROM unnest('{{{}}}'::text[]) AS name",
-            tables.join(",")
+        let StoreTables { part, tables, optional, .. } = self.store;
+        let (required, all) =
+            (tables.join(","), [tables, optional, &["purlin_formats"]].concat().join(","));
+        let read = format!(
+            "SELECT (SELECT bool_and(to_regclass(name) IS NOT NULL) FROM unnest('{{{required}}}'::text[]) AS name),
+                EXISTS (SELECT FROM unnest('{{{all}}}'::text[]) AS name WHERE to_regclass(name) IS NOT NULL
+                    AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = to_regclass(name)))"
         );
-        let row = connection.transact_row(&count).await?;
-        let (found, indexed): (i64, i64) = (row.try_get(0)?, row.try_get(1)?);
-        if found > indexed {
+        let row = connection.transact_row(&read).await?;
+        if row.try_get(1)? {
             return Err(StoreError::Unavailable(format!(
                 "the tables of {part} lack their indexes: wait until the restore of the database has ended"
             )));
         }
-        Ok(usize::try_from(found) == Ok(tables.len()))
+        Ok(row.try_get(0)?)
     }
 
     async fn mark_used(&self, accepted_loss: Option<u64>) -> Result<(), StoreError> {

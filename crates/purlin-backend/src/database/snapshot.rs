@@ -71,9 +71,13 @@ impl Snapshot {
 }
 
 impl Pinned for Snapshot {
-    /// Answers any query with the ids of the database's installations and of its timeline, one in each line.
-    fn query(&self, _: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>, String>> {
-        Box::pin(async { Ok(self.installations.clone().into()) })
+    /// Answers with the id of the installation of the table that `query` names. An empty query gets those of all
+    /// installations and of the timeline, one in each line.
+    fn query(&self, query: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>, String>> {
+        let all = self.installations.lines().filter_map(|line| line.split_once(' '));
+        let ids = all.filter(|(name, _)| query.is_empty() || name.as_bytes() == query);
+        let ids = Vec::from_iter(ids.map(|(_, id)| id)).join("\n");
+        Box::pin(async { Ok(ids.into()) })
     }
 }
 
@@ -90,7 +94,8 @@ impl Database {
     /// Returns the participant that adds a [`Snapshot`] of this database to a cut as `name`.
     #[purlin_macros::compiled_once]
     pub async fn pin(&self, name: &'static str) -> Box<dyn Participant> {
-        const INSTALLATIONS: &str = "SELECT string_agg(id, chr(10)) FROM purlin_formats";
+        const INSTALLATIONS: &str =
+            "SELECT string_agg(name || ' ' || id, chr(10)) FROM purlin_formats";
         let opened = async {
             let mut connection = self.connect().await?;
             let row = connection.unless_refused(INSTALLATIONS).await?;

@@ -454,7 +454,66 @@ fn the_row_of_a_draining_queue_is_in_a_backup_and_becomes_a_job_when_the_queue_r
     user.expect_exit(0, "jobs queues drain default --create");
     run("psql", &url, &["-c", r#"INSERT INTO purlin_outbox (job) VALUES ('{"kind": "mail"}')"#]);
     run("psql", &url, &["-c", "SELECT 1 / count(error) FROM purlin_outbox"]);
-    assert!(user.expect_exit(0, "backup file").contains("1 outbox row"));
+    let new = Cluster::start(1);
+    new.sandbox.wait_for_output("jobs ls", "");
+    assert!(copy(&cluster, &new).contains("1 outbox row"));
+    assert!(new.sandbox.expect_exit(0, "jobs ls").contains("mail"));
+    assert!(new.sandbox.expect_exit(1, "jobs enqueue mail").contains("draining"));
     user.expect_exit(0, "jobs queues resume default");
     user.wait_for_output("jobs ls", "mail");
+}
+
+#[test]
+fn the_audit_doubts_an_event_sink_that_has_been_idle_since_its_database_went_back() {
+    let Some(server) = Server::start() else { return };
+    let text =
+        "pipelines.copy = {source = {job = 'note'}, sink = {events = 'copy', type = 'Noted'}}";
+    let (cluster, url) = with_work_file(&server, 1, &STORES[..1], text);
+    let (user, dump) = (&cluster.sandbox, cluster.sandbox.path("dump").display().to_string());
+    user.wait_for_output("jobs enqueue note --wait", "");
+    run("pg_dump", &url, &["--clean", "-f", &dump]);
+    let audit = || code_and_output(&user.run(&["--output", "json", "pipeline", "audit", "copy"])).1;
+    wait_until("the ledger has the message", TIMEOUT, || {
+        audit().contains(r#""done":1"#).then_some(())
+    });
+    assert!(!audit().contains("may lack earlier messages"));
+    run("psql", &url, &["--single-transaction", "-v", "ON_ERROR_STOP=1", "-f", &dump]);
+    assert!(audit().contains("may lack earlier messages"), "{}", audit());
+}
+
+#[test]
+fn the_job_store_waits_for_its_history_in_a_parallel_load() {
+    let Some(server) = Server::start() else { return };
+    let (mut cluster, url) = server.node("old", &STORES[1..]);
+    run("psql", &url, &["-c", "DROP TABLE IF EXISTS purlin_jobs; CREATE TABLE purlin_jobs ()"]);
+    restart(&mut cluster);
+    cluster.sandbox.wait_for_output("kv ls", "");
+    assert!(cluster.sandbox.expect_exit(1, "jobs enqueue mail").contains("lack their indexes"));
+}
+
+#[test]
+fn jobs_do_not_move_back_to_a_stale_database_beside_that_of_the_events() {
+    let Some(server) = Server::start() else { return };
+    let [events, first, second] =
+        ["events", "first", "second"].map(|it| server.1.block_on(server.0.create_database(it)));
+    let mut cluster = node_with(&[(STORES[0], &events), (STORES[1], &first)]);
+    for line in ["eventstore append Noted 1", "jobs enqueue mail"] {
+        cluster.sandbox.wait_for_output(line, "");
+    }
+    wait_until("the cluster has founded its history", TIMEOUT, || {
+        let history = cluster.sandbox.json("backup file")["summary"]["history"].take();
+        history.as_array()?.first()?.as_str().filter(|it| !it.starts_with("db-")).map(drop)
+    });
+    let restore = "restore file --only jobs --overwrite";
+    let move_to = |cluster: &mut Cluster, url: &str| {
+        fs::write(cluster.sandbox.path(STORES[1]), url).unwrap();
+        restart(cluster);
+        cluster.sandbox.wait_for_output("kv ls", "");
+    };
+    move_to(&mut cluster, &second);
+    for line in [restore, "jobs cancel 1", "backup file"] {
+        cluster.sandbox.expect_exit(0, line);
+    }
+    move_to(&mut cluster, &first);
+    assert!(cluster.sandbox.expect_exit(1, restore).contains("stale_jobs"));
 }

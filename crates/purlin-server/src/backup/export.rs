@@ -121,7 +121,7 @@ impl Snapshot {
             cell: node.host().settings().text("cells.name"),
             history: [history(&node), databases(&source).await].concat(),
             #[cfg(feature = "work")]
-            job_store: super::jobs::store_kind(&node).filter(|_| !jobs.is_empty()),
+            job_store: super::jobs::store_name(&node, &source).await.filter(|_| !jobs.is_empty()),
             node: node.id().name.to_string(),
             taken_at_ms,
             omitted_groups: groups.into_iter().collect(),

@@ -36,7 +36,7 @@ pub struct BackupSummary {
     /// PostgreSQL databases begin with `db-`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub history: Vec<String>,
-    /// The kind of the job store: `embedded`, `replicated` or `postgres`.
+    /// The job store: `embedded`, `replicated`, or `postgres` and a number that identifies its tables.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job_store: Option<String>,
     /// The node that took the backup.

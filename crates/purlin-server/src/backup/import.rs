@@ -137,7 +137,8 @@ async fn prepare(
     }
     // Only a cut can read the application's Raft groups, and the ids of databases.
     let needs_cut = summary.parts.iter().any(|it| it == "coordination")
-        || (request.overwrite && summary.job_store.as_deref() == Some("postgres"));
+        || (request.overwrite
+            && summary.job_store.as_ref().is_some_and(|it| it.starts_with("postgres")));
     let mut readable = selection.clone();
     readable.skip.extend(lost.iter().map(|it| (*it).to_owned()));
     let own = Snapshot::survey(host.node(), readable, needs_cut).await?;
@@ -169,7 +170,7 @@ async fn prepare(
     {
         let detail = format!(
             "the jobs of this store, such as {id}, are from before the cluster used the store of the backup, so they may \
-             have ended there: cancel and delete them first"
+             have changed there: cancel and delete them first"
         );
         return Err(refusal("stale_jobs", detail));
     }

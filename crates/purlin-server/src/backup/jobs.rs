@@ -7,9 +7,7 @@ use purlin::{
     host::{BackupError, Page, cut::Source},
     work::{
         Work, WorkCapability, WorkError, WorkStore, backup,
-        engine::{
-            Command, JobFilter, JobState, Query, QueryResult, Retention, paused_cron_in_backup,
-        },
+        engine::{Command, JobFilter, Query, QueryResult, Retention, paused_cron_in_backup},
         store::StoreError,
     },
 };
@@ -81,33 +79,32 @@ pub(super) async fn read(
         .map_err(work_problem)
 }
 
-pub(super) fn store_kind(node: &Node) -> Option<String> {
-    Some(node.host().started::<WorkCapability>()?.parts().1.as_str().to_owned())
+/// Returns the value of [`BackupSummary::job_store`].
+pub(super) async fn store_name(node: &Node, source: &Source) -> Option<String> {
+    let kind = node.host().started::<WorkCapability>()?.parts().1;
+    if kind != WorkStore::Postgres {
+        return Some(kind.as_str().to_owned());
+    }
+    let installation = backup::installation(source.cut.as_deref()?).await?;
+    Some(format!("{kind} {:016x}", purlin_core::Fnv1a::hash(&installation)))
 }
 
-/// Returns an unfinished job that the store has kept while its cluster used the store of `backup`. `own` describes the
-/// cluster's present data.
+/// Returns a job that the store has kept while its cluster used the store of `backup`. `own` describes the cluster's
+/// present data.
 pub(super) async fn find_stale(
     node: &Node,
     backup: &BackupSummary,
     own: &BackupSummary,
 ) -> Result<Option<u64>, Problem> {
-    let shares = |is_database: bool| {
-        let mut ids = backup.history.iter().filter(|it| it.starts_with("db-") == is_database);
-        ids.any(|it| own.history.contains(it))
-    };
-    let is_other = match backup.job_store.as_deref() {
-        Some("postgres") if own.job_store == backup.job_store => !shares(true),
-        kind => kind.is_some() && own.job_store != backup.job_store,
-    };
+    let is_same_cluster = super::export::history(node).iter().any(|it| backup.history.contains(it));
+    let is_other = backup.job_store.is_some() && own.job_store != backup.job_store;
     let restored_at = node.host().restoring().restored_at(JOBS).unwrap_or(0);
-    if !is_other || !shares(false) || restored_at / 1_000 > backup.taken_at_ms {
+    if !is_other || !is_same_cluster || restored_at / 1_000 > backup.taken_at_ms {
         return Ok(None);
     }
-    let (mut filter, mut cursor) = (JobFilter::default(), None);
-    filter.states.extend(JobState::ALL.into_iter().filter(|it| !it.is_ended()));
+    let mut cursor = None;
     loop {
-        let query = Query::List { filter: filter.clone(), cursor, limit: u32::MAX };
+        let query = Query::List { filter: JobFilter::default(), cursor, limit: u32::MAX };
         let QueryResult::List(page) = node.jobs().query(query).await.map_err(work_problem)? else {
             return Ok(None);
         };

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use purlin_host::{BackupError, Page, cut::Source};
-use purlin_work_engine::{Command, NewJob, Query, QueryResult, RefusalKind, Reply};
+use purlin_work_engine::{Command, NewJob, Query, QueryResult, QueueChange, RefusalKind, Reply};
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -85,6 +85,7 @@ pub(super) async fn restore(
     if commands.is_empty() {
         return Ok(());
     }
+    let commands = despite_drains(store, commands).await.map_err(unavailable)?;
     for reply in store.execute(&commands).await.map_err(unavailable)? {
         match reply.into_result() {
             Err(refusal) if matches!(refusal.kind, RefusalKind::Full | RefusalKind::Conflict) => {
@@ -96,6 +97,25 @@ pub(super) async fn restore(
         }
     }
     Ok(())
+}
+
+/// Returns a batch in which the draining queues accept `enqueues`. The restored rows have no outbox to wait in.
+async fn despite_drains(
+    store: &dyn Store,
+    enqueues: Vec<Command>,
+) -> Result<Vec<Command>, StoreError> {
+    let QueryResult::Queues(mut queues) = store.query(&Query::Queues).await? else {
+        return Ok(enqueues);
+    };
+    queues.retain(|it| it.settings.draining);
+    let each = |change: QueueChange| {
+        queues.iter().map(move |queue| {
+            let pause = queue.settings.paused_at.map(|_| QueueChange::Pause);
+            let changes = [change.clone()].into_iter().chain(pause).collect();
+            Command::ChangeQueue { queue: queue.name.clone(), changes }
+        })
+    };
+    Ok(each(QueueChange::Resume).chain(enqueues).chain(each(QueueChange::Drain)).collect())
 }
 
 #[cfg(test)]

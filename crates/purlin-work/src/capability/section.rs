@@ -110,11 +110,13 @@ pub(super) fn files(
             part: crate::backup::PART,
             key: "work.postgres_url_file",
             tables: &["purlin_work_log", "purlin_work_snapshots"],
+            optional: &["purlin_jobs", "purlin_outbox"],
         };
         const EVENTS: StoreTables = StoreTables {
             part: "events",
             key: "events.postgres_url_file",
             tables: &["purlin_events"],
+            optional: &["purlin_outbox"],
         };
         let checked = |url: DatabaseUrl, store| match host {
             Some(host) => url.refusing_loss(host, store),

@@ -38,7 +38,7 @@ use super::{
 };
 
 /// The name of the table and of its notification channel.
-const LOG: &str = "purlin_work_log";
+pub(crate) const LOG: &str = "purlin_work_log";
 
 /// The rows read at once.
 const PAGE_ROWS: u8 = 64;
