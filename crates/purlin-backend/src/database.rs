@@ -334,6 +334,8 @@ impl Connection {
         format: u8,
     ) -> Result<String, StoreError> {
         const FIND: &str = "SELECT format, id FROM purlin_formats WHERE name = $1";
+        const IS_LEFT: &str =
+            "SELECT to_regclass($1) IS NOT NULL AND to_regclass('purlin_formats_pkey') IS NOT NULL";
         const ADD: &str = "INSERT INTO purlin_formats VALUES ($1, $2) RETURNING format, id";
         self.begin(READ_COMMITTED).await?;
         if self.1.is_none() {
@@ -342,7 +344,10 @@ impl Connection {
         let row = match self.rows(sqlx::query(FIND).bind(table)).await?.pop() {
             Some(row) => row,
             None => {
-                self.run(schema).await?;
+                // The load of a dump from before this installation removes its row, and leaves its tables.
+                if !self.row(sqlx::query(IS_LEFT).bind(table)).await?.try_get::<bool, _>(0)? {
+                    self.run(schema).await?;
+                }
                 self.row(sqlx::query(ADD).bind(table).bind(i32::from(format))).await?
             }
         };

@@ -97,9 +97,12 @@ impl Postgres {
         let mut tx = self.pool.begin().await?;
         let is_new = !tx.session().rows(self.statement(ADD)).await?.is_empty();
         if is_new {
-            // With a cache, sessions would draw positions out of order.
-            let create =
-                format!("CREATE SEQUENCE {} CACHE 1 MAXVALUE {}", self.sequence, (1_u64 << 48) - 1);
+            // With a cache, sessions would draw positions out of order. The load of an earlier dump leaves the sequence.
+            let create = format!(
+                "CREATE SEQUENCE IF NOT EXISTS {} CACHE 1 MAXVALUE {}",
+                self.sequence,
+                (1_u64 << 48) - 1
+            );
             tx.session().rows(sqlx::query(AssertSqlSafe(create))).await?;
         }
         tx.end("COMMIT").await?;
@@ -222,9 +225,10 @@ pub(crate) fn bigint(number: impl TryInto<i64>) -> i64 {
     number.try_into().unwrap_or(i64::MAX)
 }
 
-/// Reads a `bigint` that is not negative.
+/// Reads a `bigint` that is not negative. Only the head of a missing scope is null.
 pub(crate) fn number(row: &sqlx::postgres::PgRow, column: usize) -> sqlx::Result<u64> {
-    row.try_get(column).map(i64::cast_unsigned)
+    let missing = || sqlx::Error::Configuration("the database lacks the scope".into());
+    row.try_get::<Option<i64>, _>(column)?.map(i64::cast_unsigned).ok_or_else(missing)
 }
 
 /// Returns the SQLSTATE of an error, or nothing if the server did not send it.

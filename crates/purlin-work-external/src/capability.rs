@@ -1,17 +1,21 @@
 //! `work.file` and `work.publish_endings` as a capability of a node.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use purlin_host::{
     Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Reserved, Service,
     StopPhase,
     config::{ConfigError, KeySpec, Problem, Settings},
+    restoring::Mark,
 };
 use purlin_programs::{ExecHost, GuardCommand, LogLimits, Logs};
 use purlin_pubsub::PubSubCapability;
-use purlin_work::{WorkCapability, WorkSection, WorkStore};
+use purlin_work::{WorkCapability, WorkSection, WorkStore, backup::PART};
 
 use crate::{WorkFile, publish_endings};
+
+/// How long the warning about triggers lasts after a failover.
+const TRIGGERS_AHEAD_FOR: Duration = Duration::from_hours(1);
 
 /// The capability that runs the jobs and pipelines of `work.file`. Its keys belong to the `[work]` section.
 #[derive(Debug, Default)]
@@ -25,6 +29,8 @@ pub struct ExternalCapability {
 pub struct ExternalService {
     /// One for each pipeline that could not start.
     alarms: Vec<Alarm>,
+    /// Whether a trigger enqueues jobs in another database than that of its events.
+    has_triggers_apart: bool,
 }
 
 impl Capability for ExternalCapability {
@@ -57,7 +63,13 @@ impl Capability for ExternalCapability {
         if section.publish_endings {
             tasks.add(publish_endings(work, pubsub, store != WorkStore::Embedded));
         }
-        let Some(file) = self.file else { return Ok(ExternalService { alarms: Vec::new() }) };
+        let Some(file) = self.file else {
+            return Ok(ExternalService { alarms: Vec::new(), has_triggers_apart: false });
+        };
+        #[cfg(feature = "events")]
+        let has_triggers_apart = !file.scope_triggers.is_empty() && !has_one_database(&settings);
+        #[cfg(not(feature = "events"))]
+        let has_triggers_apart = false;
         let mut runner = crate::Host::new(work.clone(), pubsub.clone());
         if let Ok(data) = host.data_dir() {
             runner.applied = crate::applied::Applied::read(data, host.restoring().clone());
@@ -92,8 +104,26 @@ impl Capability for ExternalCapability {
         let alarms = crate::pipeline::start_all(&pipelines, host, runners);
         #[cfg(not(feature = "pipelines"))]
         let alarms = Vec::new();
-        Ok(ExternalService { alarms })
+        Ok(ExternalService { alarms, has_triggers_apart })
     }
+}
+
+/// Whether the jobs and the events go back together in a failover.
+#[cfg(feature = "events")]
+fn has_one_database(settings: &Settings) -> bool {
+    let url = |key| settings.is_set(key).then(|| settings.secret(key).ok()).flatten().flatten();
+    url("work.postgres_url_file") == url("events.postgres_url_file")
+}
+
+/// Warns for a while after the database of the jobs has gone back. Only its operator knows whether it has lost commits.
+fn triggers_ahead(host: &Host) -> Option<Alarm> {
+    let (restoring, now_us) = (host.restoring(), host.clock().wall().as_millis() * 1_000);
+    let age = Duration::from_micros(now_us.saturating_sub(restoring.mark(PART, Mark::Failover)?));
+    let text = format!(
+        "a failover or a restore of the jobs' database was noticed {} s ago: if it has lost jobs that triggers had enqueued, move those back with `purlin eventstore seek`",
+        age.as_secs()
+    );
+    (age < TRIGGERS_AHEAD_FOR).then(|| Alarm::warning(crate::registration::ALARM, text))
 }
 
 fn load(settings: &Settings, section: &WorkSection) -> Result<Option<WorkFile>, Problem> {
@@ -139,8 +169,9 @@ impl Service for ExternalService {
         Backup::Nothing("its jobs are in the job store")
     }
 
-    async fn alarms(&self, _: &Host) -> Vec<Alarm> {
-        self.alarms.clone()
+    async fn alarms(&self, host: &Host) -> Vec<Alarm> {
+        let failover = self.has_triggers_apart.then(|| triggers_ahead(host)).flatten();
+        self.alarms.iter().cloned().chain(failover).collect()
     }
 
     async fn facts(&self, _: &Host, _: &mut Facts) {}

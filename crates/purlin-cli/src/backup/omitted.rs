@@ -69,9 +69,10 @@ pub(super) fn senders(selection: &Selection, all: &Contents) -> Option<String> {
 
 /// Names the scopes whose subscriptions may have enqueued jobs after the backup, if only the jobs are selected.
 pub(super) fn subscriptions(selection: &Selection, all: &Contents) -> Option<String> {
-    let scopes = all.0.iter().filter(|(part, tally)| {
-        tally.counts.contains_key("subscription") && !selection.has(part) && !selection.skips(part)
-    });
+    let scopes = all
+        .0
+        .iter()
+        .filter(|(part, tally)| tally.counts.contains_key("subscription") && !selection.has(part));
     let scopes = Vec::from_iter(scopes.map(|it| it.0.as_str())).join(",");
     (selection.has("jobs") && !scopes.is_empty()).then(|| {
         format!(
@@ -175,6 +176,7 @@ mod tests {
         let note = |only| subscriptions(&Selection::parse(Some(only), None).unwrap(), &all);
         assert!(note("jobs").unwrap().contains("--only events/shop --overwrite"));
         assert_eq!([note("jobs,events"), note("keys")], [None, None]);
+        assert!(subscriptions(&Selection::parse(None, Some("events")).unwrap(), &all).is_some());
     }
 
     #[test]

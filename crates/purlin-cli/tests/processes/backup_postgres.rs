@@ -517,3 +517,36 @@ fn jobs_do_not_move_back_to_a_stale_database_beside_that_of_the_events() {
     move_to(&mut cluster, &first);
     assert!(cluster.sandbox.expect_exit(1, restore).contains("stale_jobs"));
 }
+
+#[test]
+fn a_scope_and_a_store_that_are_newer_than_a_loaded_dump_work_again() {
+    let Some(server) = Server::start() else { return };
+    let (mut cluster, url) = server.node("old", STORES);
+    let [before_events, before_scope] =
+        ["first", "second"].map(|it| cluster.sandbox.path(it).display().to_string());
+    run("pg_dump", &url, &["--clean", "-f", &before_events]);
+    cluster.sandbox.wait_for_output("eventstore append Noted 1", "");
+    run("pg_dump", &url, &["--clean", "-f", &before_scope]);
+    let append = "eventstore append Noted 1 --scope late";
+    cluster.sandbox.expect_exit(0, append);
+    run("psql", &url, &["--single-transaction", "-f", &before_scope]);
+    assert!(cluster.sandbox.json(append)["last"].as_u64() > Some(1_000_000));
+    run("psql", &url, &["--single-transaction", "-f", &before_events]);
+    restart(&mut cluster);
+    cluster.sandbox.wait_for_output(append, "");
+}
+
+#[test]
+fn status_names_the_triggers_after_the_database_of_their_jobs_has_gone_back() {
+    let Some(server) = Server::start() else { return };
+    let text = "jobs.ship.command = ['true']\ntriggers = [{subscription = 'ship', job = 'ship'}]";
+    let (cluster, url) = with_work_file(&server, 1, &STORES[1..], text);
+    let (user, dump) = (&cluster.sandbox, cluster.sandbox.path("dump").display().to_string());
+    let is_named = || code_and_output(&user.run(&["status"])).1.contains("eventstore seek");
+    user.wait_for_output("jobs kinds", "ship");
+    run("pg_dump", &url, &["--clean", "-f", &dump]);
+    user.expect_exit(0, "jobs enqueue ship");
+    assert!(!is_named());
+    run("psql", &url, &["--single-transaction", "-f", &dump]);
+    wait_until("the status names the triggers", TIMEOUT, || is_named().then_some(()));
+}
