@@ -226,6 +226,8 @@ class BackupSummary(TypedDict):
     history: NotRequired[List[str]]
     #: Whether all Raft groups, embedded stores and PostgreSQL were read at one moment.
     is_cut: NotRequired[bool]
+    #: The job store: `embedded`, `replicated`, or `postgres` and a number that identifies its tables.
+    job_store: NotRequired[str | None]
     #: The parts that a partial backup lacks, each with the reason. The first frame does not have them.
     missing: NotRequired[Dict[str, str]]
     #: The node that took the backup.

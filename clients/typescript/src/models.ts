@@ -235,6 +235,8 @@ export interface BackupSummary {
   history?: Array<string>;
   /** Whether all Raft groups, embedded stores and PostgreSQL were read at one moment. */
   is_cut?: boolean;
+  /** The job store: `embedded`, `replicated`, or `postgres` and a number that identifies its tables. */
+  job_store?: string | null;
   /** The parts that a partial backup lacks, each with the reason. The first frame does not have them. */
   missing?: Record<string, string>;
   /** The node that took the backup. */

@@ -42,6 +42,7 @@ mod monitor;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use purlin_host::restoring::Restoring;
 use purlin_work_engine::NewJob;
 use sqlx::{Executor as _, PgConnection};
 use tokio_util::task::AbortOnDropHandle;
@@ -96,10 +97,18 @@ impl Outbox {
     /// # Errors
     /// As [`Outbox::start`].
     pub async fn start_at(url: DatabaseUrl, store: Arc<dyn Store>) -> Result<Self, StoreError> {
+        Self::start_on_node(url, store, Restoring::default()).await
+    }
+
+    pub(crate) async fn start_on_node(
+        url: DatabaseUrl,
+        store: Arc<dyn Store>,
+        restoring: Restoring,
+    ) -> Result<Self, StoreError> {
         let database = Database::new(url)?;
         let session = drain::Session::open(&database).await?;
         let status = Arc::default();
-        let drain = Drain::new(database, store, Arc::clone(&status));
+        let drain = Drain::new(database, store, Arc::clone(&status), restoring);
         Ok(Self { status, _task: AbortOnDropHandle::new(tokio::spawn(drain.run(session))) })
     }
 

@@ -550,3 +550,23 @@ fn status_names_the_triggers_after_the_database_of_their_jobs_has_gone_back() {
     run("psql", &url, &["--single-transaction", "-f", &dump]);
     wait_until("the status names the triggers", TIMEOUT, || is_named().then_some(()));
 }
+
+#[test]
+fn a_row_that_is_in_a_backup_and_in_the_surviving_outbox_becomes_one_job() {
+    let Some(server) = Server::start() else { return };
+    for (name, is_in_postgres) in [("replicated", false), ("postgres_store", true)] {
+        let (old, url) = server.node(name, OUTBOX);
+        run("psql", &url, &["-c", INSERT_STUCK_ROWS]);
+        let mut new =
+            if is_in_postgres { server.node("store", &STORES[1..]).0 } else { node_with(&[]) };
+        copy(&old, &new);
+        drop(old);
+        fs::write(new.sandbox.path("outbox"), &url).unwrap();
+        new.sandbox.env.push((OUTBOX[0], new.sandbox.path("outbox").display().to_string()));
+        run("psql", &url, &["-c", "DROP TRIGGER stuck ON purlin_outbox"]);
+        restart(&mut new);
+        run("psql", &url, &["-c", "SELECT 1 / (count(*) = 0)::int FROM purlin_outbox"]);
+        let report = new.sandbox.expect_exit(0, "backup after");
+        assert!(report.contains(" 600 jobs"), "{name}: {report}");
+    }
+}

@@ -133,7 +133,8 @@ impl Startup {
         let mut last_error = None;
         loop {
             let store = Arc::clone(self.work.store());
-            let started = crate::outbox::Outbox::start_at(url.clone(), store).await;
+            let restoring = self.work.inner.restoring.clone();
+            let started = crate::outbox::Outbox::start_on_node(url.clone(), store, restoring).await;
             let error = self.outbox.lock().insert(started).as_ref().err().cloned();
             let Some(error) = error else { return };
             wait_after("outbox", error, &mut last_error).await;

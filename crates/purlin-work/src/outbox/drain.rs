@@ -7,15 +7,23 @@
 //! A failover can lose the mark and the delete, so that a row joins a second set. The engine
 //! therefore also remembers recent rows.
 
-use std::{convert::Infallible, sync::Arc};
+use std::{
+    convert::Infallible,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
 use parking_lot::Mutex;
+use purlin_host::restoring::Restoring;
 use purlin_work_engine::{Command, NewJob, Query, QueryResult, Refusal, RefusalKind, Reply};
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, Row as _, postgres::PgRow, query};
 use tokio::time::{Instant, sleep};
 
 use super::{OutboxStatus, TABLE};
+use crate::adoption::UPGRADE_WITHIN;
 use crate::store::{
     Store, StoreError,
     database::{CHECK_INTERVAL, Connection, Database, POLL_INTERVAL, RETRY_PAUSE},
@@ -71,6 +79,11 @@ pub(super) struct Drain {
     database: Database,
     store: Arc<dyn Store>,
     status: Arc<Mutex<OutboxStatus>>,
+    restoring: Restoring,
+    /// When the store first refused to remember rows, which needs an upgrade of its Raft group.
+    refused_at: OnceLock<Instant>,
+    /// The time in microseconds at which this node's store has taken the outbox over from another, or 0.
+    taken_over_at: AtomicU64,
 }
 
 pub(super) struct Session {
@@ -143,8 +156,16 @@ impl Drain {
         database: Database,
         store: Arc<dyn Store>,
         status: Arc<Mutex<OutboxStatus>>,
+        restoring: Restoring,
     ) -> Self {
-        Self { database, store, status }
+        Self {
+            database,
+            store,
+            status,
+            restoring,
+            refused_at: OnceLock::new(),
+            taken_over_at: 0.into(),
+        }
     }
 
     pub(super) async fn run(self, session: Session) {
@@ -198,6 +219,7 @@ impl Drain {
             && known.iter().all(|it| it.source != source)
         {
             commands.push(Command::raise_tokens_and_ids(at_us.cast_unsigned()));
+            self.taken_over_at.store(at_us.cast_unsigned(), Ordering::Relaxed);
         }
         commands.push(Command::Import { source, sequence: 0, jobs: Vec::new() });
         self.store.execute(&commands).await.map(|_| session.is_reported = true)
@@ -297,12 +319,16 @@ impl Drain {
         sequence: u64,
         rows: Vec<(u64, i64, NewJob)>,
     ) -> Result<Option<Reply>, StoreError> {
-        // A store in the outbox's database loses an import together with the row's mark.
-        if self.store.name() != "postgres" {
+        while self.needs_keys(&rows) {
             let (source, rows) = (source.into(), rows.clone());
             match self.store.execute(&[Command::ImportRows { source, sequence, rows }]).await {
-                // The store may have replicas of a release without this command.
-                Err(StoreError::Unusable(_)) => {}
+                // The refusal begins the upgrade of a new group. One with replicas of an earlier release keeps refusing.
+                Err(StoreError::Unusable(_))
+                    if self.refused_at.get_or_init(Instant::now).elapsed() < UPGRADE_WITHIN =>
+                {
+                    sleep(POLL_INTERVAL).await;
+                }
+                Err(StoreError::Unusable(_)) => break,
                 replies => return Ok(replies?.pop()),
             }
         }
@@ -315,6 +341,17 @@ impl Drain {
             }
             reply => reply,
         })
+    }
+
+    /// Whether the store must remember `rows`, and compare them with those that it has had.
+    ///
+    /// In PostgreSQL that costs a snapshot, and a store in the outbox's database loses an import together with the row's
+    /// mark. So it is done only for the rows that a backup may have too.
+    fn needs_keys(&self, rows: &[(u64, i64, NewJob)]) -> bool {
+        let restored_at = self.restoring.restored_at(crate::backup::PART).unwrap_or(0);
+        let before = restored_at.max(self.taken_over_at.load(Ordering::Relaxed)).cast_signed();
+        self.store.name() != "postgres"
+            || (before > 0 && rows.iter().any(|(_, created_at, _)| *created_at < before))
     }
 
     /// Clears the error of the rows whose queue no longer drains.
