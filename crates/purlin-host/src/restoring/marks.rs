@@ -96,10 +96,15 @@ impl Restoring {
     }
 }
 
-/// A node without a cluster has no restore, and so needs no marks.
+/// A node without a cluster has no HTTP server and no restore, and so needs no marks.
 #[cfg(not(feature = "cluster"))]
 #[doc(hidden)]
 impl crate::Host {
+    #[must_use]
+    pub fn http_url(&self) -> Option<String> {
+        None
+    }
+
     pub fn raise_marks(&self, _: &str, _: Vec<(Mark, u64)>) -> std::future::Ready<()> {
         std::future::ready(())
     }
