@@ -56,17 +56,11 @@ impl Work {
         }
     }
 
-    /// Executes a [`Command::load_requests`]. If the store has older members, this logs a warning.
+    /// Executes a [`Command::load_requests`]. A Raft group refuses it until all its members have answered its upgrade.
     #[doc(hidden)]
     #[purlin_macros::compiled_once]
     pub async fn restore_requests(&self, command: Command) -> Result<(), WorkError> {
-        match self.send_adoptions(&[command]).await {
-            Err(WorkError::Store(error @ StoreError::Unusable(_))) => {
-                tracing::warn!(%error, "the request keys of the backup are not restored, so a repeated request adds a job");
-                Ok(())
-            }
-            result => result.map(drop),
-        }
+        self.send_adoptions(&[command]).await.map(drop)
     }
 
     /// Lists the unfinished jobs of a backup page that the store lacks, and whose unique key an unfinished job has

@@ -575,6 +575,23 @@ fn jobs_do_not_move_back_to_a_store_that_has_their_earlier_state() {
 }
 
 #[test]
+fn a_restore_does_not_drop_the_request_keys_while_a_voter_is_down() {
+    let mut cluster = Cluster::start(3);
+    cluster.sandbox.wait_for_output("--node n1 jobs enqueue mail --idempotency-key k", "");
+    cluster.sandbox.expect_exit(0, "--node n1 backup file --only jobs");
+    cluster.signal(3, Signal::SIGKILL);
+    let restore = "--node n1 restore file --overwrite";
+    wait_until("the restore names the request keys", TIMEOUT, || {
+        let (code, _, said) =
+            code_and_output(&cluster.sandbox.run(&Vec::from_iter(restore.split(' '))));
+        assert_ne!(code, Some(0), "{said}");
+        said.contains("keys of recent requests").then_some(())
+    });
+    cluster.start_node(3);
+    cluster.sandbox.wait_for_output(restore, "1 job");
+}
+
+#[test]
 fn overwrite_adds_to_the_history_of_a_flag() {
     let cluster = Cluster::start(1);
     let user = &cluster.sandbox;

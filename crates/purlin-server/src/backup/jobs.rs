@@ -138,10 +138,34 @@ pub(super) async fn write(node: &Node, page: &[u8]) -> Result<Vec<(String, Strin
             (format!("job {id}"), format!("the cluster's job {holder} has its unique key: cancel that job, or do without this one"))
         }));
     }
-    if let Some(why) = load_jobs(work, page.clone()).await.map_err(work_problem)? {
-        missing.extend(missing_jobs(work, &page, why).await.map_err(work_problem)?);
+    match load_jobs(work, page.clone()).await {
+        Ok(None) => {}
+        Ok(Some(why)) => {
+            missing.extend(missing_jobs(work, &page, why).await.map_err(work_problem)?)
+        }
+        Err(WorkError::Store(StoreError::Unusable(why)))
+            if Command::load_requests(&page).is_some() =>
+        {
+            missing.extend(Box::pin(refused_requests(node, why)).await);
+        }
+        Err(error) => return Err(work_problem(error)),
     }
     Ok(missing)
+}
+
+/// Returns the failure of a page of request keys, without which a repeated request or event adds a job. A cluster with a
+/// member of an earlier release can never take them, so its restore continues.
+async fn refused_requests(node: &Node, why: String) -> Option<(String, String)> {
+    if matches!(super::cut::take(node).await, Ok(None)) {
+        tracing::warn!(
+            why,
+            "the request keys of the backup are not restored, so a repeated request adds a job"
+        );
+        return None;
+    }
+    let why =
+        format!("the keys of recent requests need every member of the job store to be up ({why})");
+    Some((JOBS.to_owned(), why))
 }
 
 /// Removes the rows of the history from a page of the tables, and returns them as a page of the job store.
