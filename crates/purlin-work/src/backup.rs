@@ -20,6 +20,10 @@ use crate::{
 /// The name of the part that holds the job store.
 pub const PART: &str = "jobs";
 
+/// Why a Raft group refuses some commands of a restore: they need its upgrade.
+pub const NEEDS_ALL_MEMBERS: &str =
+    "every member of the job store must be up, and run this release";
+
 /// Whether `cut` has the job store, or has found it unavailable.
 #[must_use]
 pub fn is_in(cut: &Cut) -> bool {
@@ -131,6 +135,13 @@ impl BackupPart for JobPart {
                 self.failovers.check(host, part, history.unwrap_or(0))?;
             }
             if let Some(rows) = rows {
+                if store.name() == "replicated" {
+                    // The group must be able to recognise these rows if their outbox has survived.
+                    let upgrade = purlin_work_engine::Command::LoadRequests { replies: Vec::new() };
+                    self.work.restore_requests(upgrade).await.map_err(|error| {
+                        BackupError::Refused(format!("{NEEDS_ALL_MEMBERS} ({error})"))
+                    })?;
+                }
                 return outbox::restore(store, rows).await;
             }
             let jobs = history::decode(&page).ok_or_else(|| BackupError::unreadable(&page))?;

@@ -42,13 +42,12 @@ mod monitor;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use purlin_host::restoring::Restoring;
 use purlin_work_engine::NewJob;
 use sqlx::{Executor as _, PgConnection};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::drain::Drain;
-pub(crate) use self::{export::Export, link::Link};
+pub(crate) use self::{drain::OnNode, export::Export, link::Link};
 use crate::{
     Enqueue, WorkError,
     store::{
@@ -97,18 +96,18 @@ impl Outbox {
     /// # Errors
     /// As [`Outbox::start`].
     pub async fn start_at(url: DatabaseUrl, store: Arc<dyn Store>) -> Result<Self, StoreError> {
-        Self::start_on_node(url, store, Restoring::default()).await
+        Self::start_on_node(url, store, OnNode::default()).await
     }
 
     pub(crate) async fn start_on_node(
         url: DatabaseUrl,
         store: Arc<dyn Store>,
-        restoring: Restoring,
+        node: OnNode,
     ) -> Result<Self, StoreError> {
         let database = Database::new(url)?;
         let session = drain::Session::open(&database).await?;
         let status = Arc::default();
-        let drain = Drain::new(database, store, Arc::clone(&status), restoring);
+        let drain = Drain::new(database, store, Arc::clone(&status), node);
         Ok(Self { status, _task: AbortOnDropHandle::new(tokio::spawn(drain.run(session))) })
     }
 

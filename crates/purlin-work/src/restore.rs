@@ -27,6 +27,26 @@ impl Work {
     /// The store is unreachable.
     #[purlin_macros::compiled_once]
     pub async fn restore_kinds(&self, page: &[u8]) -> Result<(), WorkError> {
+        match self.try_restore_kinds(page).await {
+            Err(
+                error @ (WorkError::Refused(_)
+                | WorkError::Store(StoreError::Unusable(_) | StoreError::TooLarge(_))),
+            ) => {
+                tracing::warn!(
+                    %error,
+                    "the kinds of the backup are not restored, so their next registration may \
+                     change the queue and priority of restored jobs"
+                );
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    /// As [`Work::restore_kinds`], but returns the store's refusal.
+    #[doc(hidden)]
+    #[purlin_macros::compiled_once]
+    pub async fn try_restore_kinds(&self, page: &[u8]) -> Result<(), WorkError> {
         let saved = kinds_in_backup(page).unwrap_or_default().into_iter().flat_map(Kind::from_spec);
         let mut kinds: Vec<Kind> = saved.filter(Kind::changes_new_jobs).collect();
         if !kinds.is_empty() {
@@ -40,20 +60,7 @@ impl Work {
             return Ok(());
         }
         let publish = |kind| adoption::command(kind, Vec::new(), true);
-        match self.send_adoptions(&Vec::from_iter(kinds.iter().map(publish))).await {
-            Err(
-                error @ (WorkError::Refused(_)
-                | WorkError::Store(StoreError::Unusable(_) | StoreError::TooLarge(_))),
-            ) => {
-                tracing::warn!(
-                    %error,
-                    "the kinds of the backup are not restored, so their next registration may \
-                     change the queue and priority of restored jobs"
-                );
-                Ok(())
-            }
-            result => result.map(drop),
-        }
+        self.send_adoptions(&Vec::from_iter(kinds.iter().map(publish))).await.map(drop)
     }
 
     /// Executes a [`Command::load_requests`]. A Raft group refuses it until all its members have answered its upgrade.

@@ -157,6 +157,14 @@ fn derive_key(passphrase: &Secret, iterations: NonZeroU32, salt: &[u8]) -> LessS
     )
 }
 
+/// Whether `path` is an encrypted backup.
+pub(super) fn is_encrypted(path: &Path) -> bool {
+    let mut header = [0; HEADER_BYTES];
+    File::open(path).and_then(|mut file| file.read_exact(&mut header)).is_ok()
+        && header.starts_with(MAGIC)
+        && (&header[MAGIC.len() + 4..]).get_u32_le() > 0
+}
+
 /// Checks that the directory of `path` exists, and that writing would replace at most a backup.
 pub(super) fn check_destination(path: &Path) -> io::Result<()> {
     match fs::symlink_metadata(path) {

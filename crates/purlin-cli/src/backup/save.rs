@@ -234,7 +234,7 @@ async fn save(
 /// Returns the file's name, and the new name of the earlier file if that was kept.
 ///
 /// The earlier file may be the last that has the data. So a partial backup does not replace it, and neither does the
-/// backup of another cluster or database, which may be an empty replacement.
+/// backup of another cluster or database, which may be an empty replacement, of other parts, or without encryption.
 fn commit(
     file: PartialFile,
     path: &Path,
@@ -246,8 +246,10 @@ fn commit(
     file::check_destination(&path)?;
     let read = |passphrase| Input::open(&path, passphrase, drop).ok()?.summary();
     let earlier = read(None).or_else(|| read(Some(passphrase?)));
+    let is_encrypted = passphrase.is_none() && file::is_encrypted(&path);
     let kept = earlier
-        .and_then(|it| other_history(&it, summary))
+        .and_then(|it| other_history(&it, summary).or_else(|| other_parts(&it, summary)))
+        .or_else(|| is_encrypted.then(|| "encrypted".to_owned()))
         .map(|history| path.with_added_extension(format!("earlier-{history}")));
     if let Some(kept) = &kept {
         file::check_destination(kept)?;
@@ -272,6 +274,14 @@ fn other_history(earlier: &BackupSummary, later: &BackupSummary) -> Option<Strin
     name.or_else(|| has_jumped.then(|| earlier.revision.to_string()))
 }
 
+/// Returns a name for `earlier`, if `later` may lack some of its parts.
+fn other_parts(earlier: &BackupSummary, later: &BackupSummary) -> Option<String> {
+    let has_all = later.only.is_empty()
+        || (!earlier.only.is_empty() && earlier.only.iter().all(|it| later.only.contains(it)));
+    let skips_more = later.skip.iter().any(|it| !earlier.skip.contains(it));
+    (!has_all || skips_more).then(|| earlier.taken_at_ms.to_string())
+}
+
 fn print(
     (path, earlier): (&Path, Option<PathBuf>),
     (bytes, encrypted, is_pipe): (u64, bool, bool),
@@ -286,7 +296,7 @@ fn print(
         report::document(json!({ "file": path, "bytes": bytes, "encrypted": encrypted }), backup);
     if let Some(earlier) = earlier.map(|it| it.display().to_string()) {
         output.note(&format!(
-            "{path} was a backup of another cluster or database, and is kept as {earlier}"
+            "{path} was a backup of another cluster or database, had other parts or was encrypted, so it is kept as {earlier}"
         ));
         document["earlier"] = json!(earlier);
     }

@@ -581,14 +581,62 @@ fn a_restore_does_not_drop_the_request_keys_while_a_voter_is_down() {
     cluster.sandbox.expect_exit(0, "--node n1 backup file --only jobs");
     cluster.signal(3, Signal::SIGKILL);
     let restore = "--node n1 restore file --overwrite";
-    wait_until("the restore names the request keys", TIMEOUT, || {
-        let (code, _, said) =
-            code_and_output(&cluster.sandbox.run(&Vec::from_iter(restore.split(' '))));
-        assert_ne!(code, Some(0), "{said}");
-        said.contains("keys of recent requests").then_some(())
-    });
+    wait_for_refusal(&cluster, restore, "keys of recent requests");
     cluster.start_node(3);
     cluster.sandbox.wait_for_output(restore, "1 job");
+}
+
+#[test]
+fn a_backup_keeps_the_file_that_it_replaces_if_that_had_more_parts_or_was_encrypted() {
+    let cluster = with_data();
+    fs::write(cluster.sandbox.path("pass"), "secret").unwrap();
+    let keeps =
+        |options| cluster.sandbox.json(&format!("backup file{options}")).get("earlier").is_some();
+    let options = [
+        "",
+        " --only keys",
+        " --only keys",
+        "",
+        " --passphrase-file pass",
+        " --passphrase-file pass",
+        "",
+    ];
+    assert_eq!(options.map(keeps), [false, true, false, false, false, false, true]);
+}
+
+#[test]
+fn a_restore_does_not_drop_the_options_of_kinds_while_a_voter_is_down() {
+    let sandbox = Sandbox::new();
+    fs::write(sandbox.path("work.toml"), "jobs.mail = {command = ['true'], queue = 'post'}")
+        .unwrap();
+    let (old, mut new) =
+        (Cluster::start_with(sandbox, 1, &["--work", "work.toml"]), Cluster::start(3));
+    old.sandbox.wait_for_output("jobs kinds", "mail");
+    old.sandbox.expect_exit(0, "jobs enqueue mail --after 1h");
+    old.sandbox
+        .expect_exit(0, &format!("backup {} --only jobs", new.sandbox.path("file").display()));
+    new.sandbox.wait_for_output("--node n1 jobs queues pause post --create", "");
+    // A first restore from another cluster needs all voters of `main`.
+    old.sandbox.expect_exit(0, "kv put a 1");
+    old.sandbox
+        .expect_exit(0, &format!("backup {} --only keys", new.sandbox.path("keys").display()));
+    new.sandbox.expect_exit(0, "--node n1 restore keys");
+    new.signal(3, Signal::SIGKILL);
+    let restore = "--node n1 restore file";
+    wait_for_refusal(&new, restore, "are not restored: every member");
+    new.start_node(3);
+    new.sandbox.wait_for_output(restore, "1 job");
+    assert!(new.sandbox.expect_exit(0, "--node n1 jobs show 1").contains("post"));
+}
+
+/// Repeats `line`, which must not succeed, until its error has `expected`.
+fn wait_for_refusal(cluster: &Cluster, line: &str, expected: &str) {
+    wait_until(expected, TIMEOUT, || {
+        let (code, _, said) =
+            code_and_output(&cluster.sandbox.run(&Vec::from_iter(line.split(' '))));
+        assert_ne!(code, Some(0), "{said}");
+        said.contains(expected).then_some(())
+    });
 }
 
 #[test]

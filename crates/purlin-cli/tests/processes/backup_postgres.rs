@@ -311,8 +311,9 @@ fn a_new_store_that_reads_a_used_outbox_leaves_the_ids_of_a_backup_free() {
     let insert =
         |kind| format!(r#"INSERT INTO purlin_outbox (job) VALUES ('{{"kind": "{kind}"}}')"#);
     let (old, url) = server.node("application", OUTBOX);
-    run("psql", &url, &["-c", &insert("earlier")]);
-    old.sandbox.wait_for_output("jobs show 1", "earlier");
+    // The outbox has delivered no row.
+    old.sandbox.expect_exit(0, "jobs enqueue earlier");
+    run("psql", &url, &["-c", "SELECT 1 / is_called::int FROM purlin_outbox_imports"]);
     old.sandbox.expect_exit(0, "backup file");
     let file = fs::read(old.sandbox.path("file")).unwrap();
     drop(old);
@@ -569,4 +570,27 @@ fn a_row_that_is_in_a_backup_and_in_the_surviving_outbox_becomes_one_job() {
         let report = new.sandbox.expect_exit(0, "backup after");
         assert!(report.contains(" 600 jobs"), "{name}: {report}");
     }
+}
+
+#[test]
+fn the_rows_of_an_earlier_dump_of_the_outbox_add_no_job_to_a_restored_store_in_postgresql() {
+    let Some(server) = Server::start() else { return };
+    let [url, first, second] = ["application", "first", "second"]
+        .map(|it| server.1.block_on(server.0.create_database(it)));
+    let (old, mut new) =
+        (node_with(&[(STORES[1], &first), (OUTBOX[0], &url)]), node_at(&second, &STORES[1..]));
+    let dump = new.sandbox.path("dump").display().to_string();
+    let empty = || run("psql", &url, &["-c", "SELECT 1 / (count(*) = 0)::int FROM purlin_outbox"]);
+    run("psql", &url, &["-c", INSERT_STUCK_ROWS]);
+    run("pg_dump", &url, &["--clean", "-f", &dump]);
+    run("psql", &url, &["-c", "DROP TRIGGER stuck ON purlin_outbox"]);
+    empty();
+    assert!(copy(&old, &new).contains("600 jobs"));
+    drop(old);
+    run("psql", &url, &["-f", &dump, "-c", "DROP TRIGGER stuck ON public.purlin_outbox"]);
+    fs::write(new.sandbox.path("outbox"), &url).unwrap();
+    new.sandbox.env.push((OUTBOX[0], new.sandbox.path("outbox").display().to_string()));
+    restart(&mut new);
+    empty();
+    assert!(new.sandbox.expect_exit(0, "backup after").contains(" 600 jobs"));
 }

@@ -138,34 +138,51 @@ pub(super) async fn write(node: &Node, page: &[u8]) -> Result<Vec<(String, Strin
             (format!("job {id}"), format!("the cluster's job {holder} has its unique key: cancel that job, or do without this one"))
         }));
     }
-    match load_jobs(work, page.clone()).await {
-        Ok(None) => {}
-        Ok(Some(why)) => {
-            missing.extend(missing_jobs(work, &page, why).await.map_err(work_problem)?)
+    // The query waits until the store is open.
+    work.query(Query::Status).await.map_err(work_problem)?;
+    match Command::load_requests(&page) {
+        // Only a store that gets requests loses its way back to release 0.1.2.
+        Some(Command::LoadRequests { replies }) if replies.is_empty() => return Ok(missing),
+        Some(command) => {
+            let loaded = work.restore_requests(command).await;
+            missing.extend(Box::pin(failure(node, "the keys of recent requests", loaded)).await?);
+            return Ok(missing);
         }
-        Err(WorkError::Store(StoreError::Unusable(why)))
-            if Command::load_requests(&page).is_some() =>
-        {
-            missing.extend(Box::pin(refused_requests(node, why)).await);
-        }
-        Err(error) => return Err(work_problem(error)),
+        None => {}
+    }
+    let loaded = work.try_restore_kinds(&page).await;
+    missing.extend(Box::pin(failure(node, "the options of job kinds", loaded)).await?);
+    if let Some(why) = load_jobs(work, page.clone()).await.map_err(work_problem)? {
+        missing.extend(missing_jobs(work, &page, why).await.map_err(work_problem)?);
     }
     Ok(missing)
 }
 
-/// Returns the failure of a page of request keys, without which a repeated request or event adds a job. A cluster with a
-/// member of an earlier release can never take them, so its restore continues.
-async fn refused_requests(node: &Node, why: String) -> Option<(String, String)> {
-    if matches!(super::cut::take(node).await, Ok(None)) {
-        tracing::warn!(
-            why,
-            "the request keys of the backup are not restored, so a repeated request adds a job"
-        );
-        return None;
-    }
-    let why =
-        format!("the keys of recent requests need every member of the job store to be up ({why})");
-    Some((JOBS.to_owned(), why))
+/// Returns the failure of the part if the store has refused `what`, which needs an upgrade of its Raft group. A cluster
+/// with a member of an earlier release can never take it, so its restore continues.
+async fn failure(
+    node: &Node,
+    what: &str,
+    loaded: Result<(), WorkError>,
+) -> Result<Option<(String, String)>, Problem> {
+    let why = match loaded {
+        Ok(()) => return Ok(None),
+        Err(WorkError::Store(StoreError::Unusable(why))) => {
+            if matches!(super::cut::take(node).await, Ok(None)) {
+                tracing::warn!(
+                    why,
+                    "{what} are not restored, because a member runs an earlier release"
+                );
+                return Ok(None);
+            }
+            format!("{} ({why})", backup::NEEDS_ALL_MEMBERS)
+        }
+        Err(error @ (WorkError::Refused(_) | WorkError::Store(StoreError::TooLarge(_)))) => {
+            error.to_string()
+        }
+        Err(error) => return Err(work_problem(error)),
+    };
+    Ok(Some((JOBS.to_owned(), format!("{what} are not restored: {why}"))))
 }
 
 /// Removes the rows of the history from a page of the tables, and returns them as a page of the job store.
@@ -219,24 +236,17 @@ where
 
 /// Loads one page of jobs. Returns a refusal as text, so that the rest of the backup is restored.
 async fn load_jobs(work: &Work, mut page: Vec<u8>) -> Result<Option<String>, WorkError> {
-    // The query waits until the store is open. The store takes larger commands than `Work::execute`.
     let status = work.query(Query::Status).await?;
     if matches!(status, QueryResult::Status(it) if it.retention.ended_max == Retention::WITH_HISTORY)
     {
         page = Command::page_keeping_history(page);
     }
-    match Command::load_requests(&page) {
-        // Only a store that gets requests loses its way back to release 0.1.2.
-        Some(Command::LoadRequests { replies }) if replies.is_empty() => return Ok(None),
-        Some(command) => return Box::pin(work.restore_requests(command)).await.map(|()| None),
-        None => {}
-    }
-    Box::pin(work.restore_kinds(&page)).await?;
     let (paused, page) = (paused_cron_in_backup(&page), Command::page_to_restore(page));
     let now_ms = work.clock().wall().as_millis();
     let raise = Command::raise_tokens_after_restore(&page, now_ms);
     let commands =
         Vec::from_iter([Command::LoadBackup { page: page.into() }].into_iter().chain(raise));
+    // The store takes larger commands than `Work::execute`.
     let refusal = match work.load_backup(commands).await {
         Ok(replies) => replies.into_iter().find_map(|it| Some(it.into_result().err()?.message)),
         Err(error @ StoreError::TooLarge(_)) => Some(error.to_string()),

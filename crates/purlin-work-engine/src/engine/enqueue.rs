@@ -28,6 +28,15 @@ pub(super) struct Outbox {
     pub(super) read_at: Option<u64>,
 }
 
+impl Command {
+    /// Returns the request key by which a store recognises a row of the outbox `source`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn request_of_row(source: &str, id: u64, created_at: i64) -> String {
+        format!("{source}/{id}/{created_at}")
+    }
+}
+
 impl Engine {
     pub(super) fn enqueue(&mut self, mut jobs: Vec<NewJob>) -> Result<Reply> {
         jobs.iter().try_for_each(|job| self.check_not_draining(job))?;
@@ -84,7 +93,7 @@ impl Engine {
         rows: Vec<(u64, i64, NewJob)>,
     ) -> Result<Reply> {
         let keyed = |(row, created_at, job)| {
-            let request = format!("{source}/{row}/{created_at}");
+            let request = Command::request_of_row(source, row, created_at);
             (row, Command::Enqueue { request, jobs: vec![job] })
         };
         let rows: Vec<_> = rows.into_iter().map(keyed).collect();

@@ -78,7 +78,7 @@ pub(super) async fn restore(
         *import == 0 || *import > saved || (*import == last && refused.iter().any(|it| it.0 == *id))
     };
     let enqueue = |(id, created_at, _, job): Row| Command::Enqueue {
-        request: format!("{source}/{id}/{created_at}"),
+        request: Command::request_of_row(&source, id, created_at),
         jobs: vec![job],
     };
     let commands = Vec::from_iter(rows.into_iter().filter(waits).map(enqueue));

@@ -134,7 +134,8 @@ impl Startup {
         loop {
             let store = Arc::clone(self.work.store());
             let restoring = self.work.inner.restoring.clone();
-            let started = crate::outbox::Outbox::start_on_node(url.clone(), store, restoring).await;
+            let node = crate::outbox::OnNode { restoring, is_apart: self.files.is_outbox_apart };
+            let started = crate::outbox::Outbox::start_on_node(url.clone(), store, node).await;
             let error = self.outbox.lock().insert(started).as_ref().err().cloned();
             let Some(error) = error else { return };
             wait_after("outbox", error, &mut last_error).await;

@@ -70,16 +70,27 @@ const READ_FAILED: &str = "
     SELECT count(*) OVER (), format('row %s: %s', id, error)
     FROM purlin_outbox WHERE error IS NOT NULL ORDER BY id LIMIT 1";
 
-/// Returns the time in microseconds, if any store has imported from this outbox.
+/// Shows later readers that a store has known this outbox, even if it imports no row.
+const MARK_USED: &str = "SELECT nextval('purlin_outbox_imports')";
+
+/// Returns the time in microseconds, if any store has read this outbox.
 const READ_IF_USED: &str = "
     SELECT (extract(epoch FROM now()) * 1000000)::bigint FROM pg_sequences
     WHERE sequencename = 'purlin_outbox_imports' AND schemaname = ANY (current_schemas(false)) AND last_value IS NOT NULL";
+
+/// What the outbox of a node needs for backups. No backup reaches one that the application starts itself.
+#[derive(Default)]
+pub(crate) struct OnNode {
+    pub(crate) restoring: Restoring,
+    /// Whether the outbox has its own URL, so that its database can go back without the store.
+    pub(crate) is_apart: bool,
+}
 
 pub(super) struct Drain {
     database: Database,
     store: Arc<dyn Store>,
     status: Arc<Mutex<OutboxStatus>>,
-    restoring: Restoring,
+    node: OnNode,
     /// When the store first refused to remember rows, which needs an upgrade of its Raft group.
     refused_at: OnceLock<Instant>,
     /// The time in microseconds at which this node's store has taken the outbox over from another, or 0.
@@ -95,6 +106,7 @@ pub(super) struct Session {
     last_id: i64,
     /// The time at which this session has found that the outbox was read before.
     found_used_at: Option<i64>,
+    is_used: bool,
     is_reported: bool,
 }
 
@@ -121,6 +133,7 @@ impl Session {
             last_import: 0,
             last_id: 0,
             found_used_at,
+            is_used: found_used_at.is_some(),
             is_reported: false,
         })
     }
@@ -156,16 +169,9 @@ impl Drain {
         database: Database,
         store: Arc<dyn Store>,
         status: Arc<Mutex<OutboxStatus>>,
-        restoring: Restoring,
+        node: OnNode,
     ) -> Self {
-        Self {
-            database,
-            store,
-            status,
-            restoring,
-            refused_at: OnceLock::new(),
-            taken_over_at: 0.into(),
-        }
+        Self { database, store, status, node, refused_at: OnceLock::new(), taken_over_at: 0.into() }
     }
 
     pub(super) async fn run(self, session: Session) {
@@ -195,6 +201,9 @@ impl Drain {
                 self.count_failed(&mut session.connection).await?;
                 // A failure of the store matters only when rows wait.
                 drop(self.report(&mut session).await);
+                if session.is_reported && !std::mem::replace(&mut session.is_used, true) {
+                    session.connection.transact(MARK_USED).await?;
+                }
             }
             // A set that this node has marked must be imported even if the poll sees no row.
             next = session.first_waiting(is_check).await?.into_iter().chain(next).min();
@@ -284,8 +293,12 @@ impl Drain {
             }
         }
         let sequence = number.cast_unsigned();
+        let keys = Vec::from_iter(jobs.iter().map(|(id, created_at, _)| (*id, *created_at)));
         match self.send(source, sequence, jobs).await? {
             Some(Reply::Imported { sequence: latest, refused }) if latest == sequence => {
+                let imported =
+                    keys.into_iter().filter(|key| refused.iter().all(|it| it.0 != key.0));
+                self.remember(source, imported.collect()).await?;
                 for (id, refusal) in refused {
                     if refusal.kind == RefusalKind::Full {
                         kept.push(id, None);
@@ -319,17 +332,13 @@ impl Drain {
         sequence: u64,
         rows: Vec<(u64, i64, NewJob)>,
     ) -> Result<Option<Reply>, StoreError> {
-        while self.needs_keys(&rows) {
-            let (source, rows) = (source.into(), rows.clone());
-            match self.store.execute(&[Command::ImportRows { source, sequence, rows }]).await {
-                // The refusal begins the upgrade of a new group. One with replicas of an earlier release keeps refusing.
-                Err(StoreError::Unusable(_))
-                    if self.refused_at.get_or_init(Instant::now).elapsed() < UPGRADE_WITHIN =>
-                {
-                    sleep(POLL_INTERVAL).await;
-                }
-                Err(StoreError::Unusable(_)) => break,
-                replies => return Ok(replies?.pop()),
+        let may_be_in_backup = self.may_be_in_backup(&rows);
+        // In PostgreSQL this command costs a snapshot.
+        if may_be_in_backup || self.store.name() != "postgres" {
+            match self.import_once(source, sequence, &rows).await {
+                // The store has a member of an earlier release, or one that is down.
+                Err(StoreError::Unusable(_)) if !may_be_in_backup => {}
+                reply => return reply,
             }
         }
         let all = rows.iter().map(|(id, ..)| (*id, RefusalKind::Conflict.with(""))).collect();
@@ -343,15 +352,45 @@ impl Drain {
         })
     }
 
-    /// Whether the store must remember `rows`, and compare them with those that it has had.
-    ///
-    /// In PostgreSQL that costs a snapshot, and a store in the outbox's database loses an import together with the row's
-    /// mark. So it is done only for the rows that a backup may have too.
-    fn needs_keys(&self, rows: &[(u64, i64, NewJob)]) -> bool {
-        let restored_at = self.restoring.restored_at(crate::backup::PART).unwrap_or(0);
+    /// Sends a set whose rows the store remembers, and compares with those that it has had.
+    async fn import_once(
+        &self,
+        source: &str,
+        sequence: u64,
+        rows: &[(u64, i64, NewJob)],
+    ) -> Result<Option<Reply>, StoreError> {
+        let import = [Command::ImportRows { source: source.into(), sequence, rows: rows.to_vec() }];
+        loop {
+            match self.store.execute(&import).await {
+                // The first refusal begins the upgrade of a new Raft group.
+                Err(StoreError::Unusable(_))
+                    if self.refused_at.get_or_init(Instant::now).elapsed() < UPGRADE_WITHIN =>
+                {
+                    sleep(POLL_INTERVAL).await;
+                }
+                replies => return Ok(replies?.pop()),
+            }
+        }
+    }
+
+    /// Whether one of `rows` is older than the last restore or than this store, and so may be a job of a backup too.
+    fn may_be_in_backup(&self, rows: &[(u64, i64, NewJob)]) -> bool {
+        let restored_at = self.node.restoring.restored_at(crate::backup::PART).unwrap_or(0);
         let before = restored_at.max(self.taken_over_at.load(Ordering::Relaxed)).cast_signed();
-        self.store.name() != "postgres"
-            || (before > 0 && rows.iter().any(|(_, created_at, _)| *created_at < before))
+        before > 0 && rows.iter().any(|(_, created_at, _)| *created_at < before)
+    }
+
+    /// Makes a store in PostgreSQL remember the imported `rows`, by requests without jobs, which cost no snapshot. A backup
+    /// then has their keys. A store in the outbox's database needs none, because it goes back together with the rows.
+    async fn remember(&self, source: &str, rows: Vec<(u64, i64)>) -> Result<(), StoreError> {
+        if !self.node.is_apart || self.store.name() != "postgres" || rows.is_empty() {
+            return Ok(());
+        }
+        let request = |(id, created_at)| Command::Enqueue {
+            request: Command::request_of_row(source, id, created_at),
+            jobs: Vec::new(),
+        };
+        self.store.execute(&Vec::from_iter(rows.into_iter().map(request))).await.map(drop)
     }
 
     /// Clears the error of the rows whose queue no longer drains.
