@@ -18,7 +18,7 @@ const PAGE_JOBS: u32 = 500;
 const BATCH_BYTES: usize = 1 << 20;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long a Raft group may take to raise its version after the first refused command.
-pub(crate) const UPGRADE_WITHIN: Duration = Duration::from_secs(5);
+const UPGRADE_WITHIN: Duration = Duration::from_secs(5);
 /// The pause between two tries to encrypt jobs, while a Raft group has members of an older release.
 const ENCRYPT_RETRY_DELAY: Duration = Duration::from_secs(30);
 

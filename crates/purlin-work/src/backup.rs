@@ -10,6 +10,7 @@ use purlin_host::{
 };
 use purlin_work_engine::{JobState, Query, QueryResult, jobs_in_backup};
 
+pub use self::outbox::ROWS_REFUSED;
 pub use crate::history::backup::page_of_rows;
 use crate::{
     Work, WorkError,
@@ -100,6 +101,20 @@ pub(crate) struct JobPart {
     pub(crate) outbox: Option<crate::outbox::Export>,
 }
 
+impl JobPart {
+    #[cfg_attr(
+        not(feature = "postgres"),
+        expect(clippy::unused_async, reason = "there is no database")
+    )]
+    async fn history_with_outbox(&self) -> Option<u64> {
+        #[cfg(feature = "postgres")]
+        if let Some(outbox) = &self.outbox {
+            return outbox.present_history(&**self.work.store()).await;
+        }
+        None
+    }
+}
+
 impl BackupPart for JobPart {
     #[cfg(feature = "postgres")]
     fn pin(&self) -> purlin_host::cut::Pinning<'_> {
@@ -118,7 +133,8 @@ impl BackupPart for JobPart {
         let history = stream::iter(history.map(|it| it.pages(source))).flatten();
         #[cfg(feature = "postgres")]
         if let Some(outbox) = &self.outbox {
-            return Some(Box::pin(outbox.pages(&**self.work.store(), source).chain(history)));
+            // A row can depend on a job of the history, or repeat its unique key.
+            return Some(Box::pin(history.chain(outbox.pages(&**self.work.store(), source))));
         }
         let checked = stream::once(Box::pin(outbox::check_readers(&self.work, source)));
         Some(Box::pin(
@@ -135,14 +151,8 @@ impl BackupPart for JobPart {
                 self.failovers.check(host, part, history.unwrap_or(0))?;
             }
             if let Some(rows) = rows {
-                if store.name() == "replicated" {
-                    // The group must be able to recognise these rows if their outbox has survived.
-                    let upgrade = purlin_work_engine::Command::LoadRequests { replies: Vec::new() };
-                    self.work.restore_requests(upgrade).await.map_err(|error| {
-                        BackupError::Refused(format!("{NEEDS_ALL_MEMBERS} ({error})"))
-                    })?;
-                }
-                return outbox::restore(store, rows).await;
+                let history = self.history_with_outbox().await;
+                return outbox::restore(store, rows, history).await;
             }
             let jobs = history::decode(&page).ok_or_else(|| BackupError::unreadable(&page))?;
             let why =

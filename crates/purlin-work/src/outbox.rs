@@ -16,9 +16,8 @@
 //! takes over within 35 seconds.
 //!
 //! A failover to an asynchronous standby or a restore can bring back rows that were already moved.
-//! The embedded and replicated stores recognise them among their last 250,000 or so requests and
-//! rows, and enqueue an older row again. A PostgreSQL store on the same server goes back together
-//! with the outbox, but one on another server enqueues the rows again.
+//! The store recognises them among its last 250,000 or so requests and rows, and enqueues an older
+//! row again.
 //!
 //! The insert takes no lock that other transactions wait for. Nodes poll the table every 50 ms. On
 //! a node with [`Settings::outbox`](crate::Settings::outbox), a lookup or a signal by key finds a
@@ -47,7 +46,7 @@ use sqlx::{Executor as _, PgConnection};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::drain::Drain;
-pub(crate) use self::{drain::OnNode, export::Export, link::Link};
+pub(crate) use self::{export::Export, link::Link};
 use crate::{
     Enqueue, WorkError,
     store::{
@@ -96,18 +95,10 @@ impl Outbox {
     /// # Errors
     /// As [`Outbox::start`].
     pub async fn start_at(url: DatabaseUrl, store: Arc<dyn Store>) -> Result<Self, StoreError> {
-        Self::start_on_node(url, store, OnNode::default()).await
-    }
-
-    pub(crate) async fn start_on_node(
-        url: DatabaseUrl,
-        store: Arc<dyn Store>,
-        node: OnNode,
-    ) -> Result<Self, StoreError> {
         let database = Database::new(url)?;
         let session = drain::Session::open(&database).await?;
         let status = Arc::default();
-        let drain = Drain::new(database, store, Arc::clone(&status), node);
+        let drain = Drain::new(database, store, Arc::clone(&status));
         Ok(Self { status, _task: AbortOnDropHandle::new(tokio::spawn(drain.run(session))) })
     }
 

@@ -46,8 +46,8 @@ pub struct Snapshot {
     place: String,
     installations: String,
     is_lost: Arc<AtomicBool>,
-    /// Dropping it ends the transaction.
-    _holder: oneshot::Sender<()>,
+    /// Dropping the last one ends the transaction.
+    holder: Arc<oneshot::Sender<()>>,
 }
 
 impl Snapshot {
@@ -162,17 +162,18 @@ impl Participant for Reader {
         let snapshot = exported.map(|(id, place)| -> Arc<dyn Pinned> {
             // Stores in one database share a snapshot, and so need only one session of a pooler for it.
             let mut others = cut.names("").filter_map(|it| cut.store_as::<Snapshot>(it).ok());
-            others.find(|it| it.place == place).unwrap_or_else(|| {
-                let (_holder, ended) = oneshot::channel();
-                tokio::spawn(keep_open(connection, ended));
-                Arc::new(Snapshot {
-                    id,
-                    place,
-                    installations,
-                    is_lost: Arc::clone(&cut.has_lost_pin),
-                    _holder,
-                })
-            })
+            let shared = others.find(|it| it.place == place);
+            let (id, holder) = shared.map_or_else(
+                || {
+                    let (holder, ended) = oneshot::channel();
+                    tokio::spawn(keep_open(connection, ended));
+                    (id, Arc::new(holder))
+                },
+                |it| (it.id.clone(), Arc::clone(&it.holder)),
+            );
+            // Their schemas, and so their installations, may differ.
+            let is_lost = Arc::clone(&cut.has_lost_pin);
+            Arc::new(Snapshot { id, place, installations, is_lost, holder })
         });
         cut.stores.insert(name.to_owned(), snapshot.map_err(|why| format!("{database}: {why}")));
         Box::pin(async { Ok(()) })

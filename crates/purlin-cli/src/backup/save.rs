@@ -250,9 +250,12 @@ fn commit(
     let kept = earlier
         .and_then(|it| other_history(&it, summary).or_else(|| other_parts(&it, summary)))
         .or_else(|| is_encrypted.then(|| "encrypted".to_owned()))
-        .map(|history| path.with_added_extension(format!("earlier-{history}")));
+        .and_then(|history| {
+            let later = (2..u32::MAX).map(|number| format!("-{number}"));
+            let name = |end| path.with_added_extension(format!("earlier-{history}{end}"));
+            [String::new()].into_iter().chain(later).map(name).find(|it| !it.exists())
+        });
     if let Some(kept) = &kept {
-        file::check_destination(kept)?;
         // The link leaves no moment without the file, but not all file systems have links.
         fs::hard_link(&path, kept).or_else(|_| fs::rename(&path, kept))?;
     }

@@ -160,7 +160,9 @@ impl Upload<'_> {
         if parts.is_empty() {
             parts = BTreeSet::from([capability]);
         }
-        let (mut reason, mut tries) = (parts.iter().find_map(|it| self.failed.get(it)).cloned(), 1);
+        let stops = |why: &&String| !why.contains(purlin::work::backup::ROWS_REFUSED);
+        let earlier = parts.iter().find_map(|it| self.failed.get(it).filter(stops));
+        let (mut reason, mut tries) = (earlier.cloned(), 1);
         while reason.is_none() {
             let send = || self.node.call_within(self.endpoint.clone(), batch.clone(), BATCH_WITHIN);
             match within_rate(send).await {
@@ -180,7 +182,9 @@ impl Upload<'_> {
             tries += 1;
         }
         for part in parts {
-            self.failed.entry(part).or_insert_with(|| reason.clone().unwrap_or_default());
+            if self.failed.get(&part).filter(stops).is_none() {
+                self.failed.insert(part, reason.clone().unwrap_or_default());
+            }
         }
         Ok(())
     }

@@ -594,3 +594,63 @@ fn the_rows_of_an_earlier_dump_of_the_outbox_add_no_job_to_a_restored_store_in_p
     empty();
     assert!(new.sandbox.expect_exit(0, "backup after").contains(" 600 jobs"));
 }
+
+#[test]
+fn the_waiting_rows_of_a_lost_outbox_return_to_a_store_that_has_read_on() {
+    let Some(server) = Server::start() else { return };
+    let [url, store] =
+        ["application", "store"].map(|it| server.1.block_on(server.0.create_database(it)));
+    let node = node_with(&[(STORES[1], &store), (OUTBOX[0], &url)]);
+    let insert = |job: &str| {
+        run("psql", &url, &["-c", &format!("INSERT INTO purlin_outbox (job) VALUES ('{job}')")])
+    };
+    node.sandbox.expect_exit(0, "jobs enqueue first --queue post");
+    node.sandbox.expect_exit(0, "jobs queues drain post");
+    insert(r#"{"kind": "waits", "queue": "post"}"#);
+    node.sandbox.wait_for_output("backup file", "1 outbox row");
+    insert(r#"{"kind": "later"}"#);
+    node.sandbox.wait_for_output("jobs ls", "later");
+    run("psql", &url, &["-c", DROP_ALL]);
+    node.sandbox.expect_exit(0, "restore file --only jobs --overwrite");
+    assert!(node.sandbox.expect_exit(0, "jobs ls").contains("waits"));
+}
+
+#[test]
+fn stores_in_two_schemas_of_one_database_keep_their_identities() {
+    let Some(server) = Server::start() else { return };
+    let url = server.1.block_on(server.0.create_database("shop"));
+    run("psql", &url, &["-c", "CREATE SCHEMA events; CREATE SCHEMA jobs"]);
+    let join = if url.contains('?') { '&' } else { '?' };
+    let [events, jobs] =
+        ["events", "jobs"].map(|it| format!("{url}{join}options=-csearch_path%3D{it}"));
+    let mut node = node_with(&[(STORES[0], &events), (STORES[1], &jobs)]);
+    for line in ["eventstore append Noted 1", "jobs enqueue mail"] {
+        node.sandbox.wait_for_output(line, "");
+    }
+    node.sandbox.expect_exit(0, "backup file");
+    run("psql", &url, &["-c", "DROP SCHEMA jobs CASCADE; CREATE SCHEMA jobs"]);
+    restart(&mut node);
+    node.sandbox.wait_for_output("restore --abandon", "accepted the loss");
+    node.sandbox.wait_for_output("jobs enqueue mail", "");
+    assert!(node.sandbox.json("backup file").get("earlier").is_some());
+}
+
+#[test]
+fn a_history_that_exceeds_the_capacity_of_the_store_is_restored_whole() {
+    let Some(server) = Server::start() else { return };
+    let mut sandbox = crate::backup::with_small_memory();
+    sandbox.env.push(("PURLIN_WORK__JOBS_MAX", "100".to_owned()));
+    let (old, new) = (Cluster::start_with(sandbox, 1, &[]), server.node("new", &STORES[1..]).0);
+    old.sandbox.wait_for_output("jobs ls", "");
+    for number in 0..90 {
+        let id = old.sandbox.expect_exit(0, "jobs enqueue mail");
+        old.sandbox.expect_exit(0, &format!("jobs cancel {id}"));
+        if number == 20 {
+            crate::backup::wait_for_move(&old);
+        }
+    }
+    assert!(copy(&old, &new).contains("ended jobs"));
+    let count =
+        |it: &Cluster| it.sandbox.expect_exit(0, "jobs ls --limit 200").matches("mail").count();
+    assert_eq!([&old, &new].map(count), [90, 90]);
+}

@@ -136,10 +136,11 @@ impl Engine {
     }
 
     pub(super) fn outbox_views(&self) -> Vec<OutboxView> {
-        let view = |Outbox { source, sequence, read_at, .. }: &Outbox| OutboxView {
+        let view = |Outbox { source, sequence, read_at, refused }: &Outbox| OutboxView {
             source: source.clone(),
             sequence: *sequence,
             read_at: *read_at,
+            refused: Some(refused.iter().map(|it| it.0).collect()),
         };
         self.outboxes.iter().map(view).collect()
     }

@@ -201,6 +201,10 @@ pub struct OutboxView {
     /// version 1 do not report.
     #[n(2)]
     pub read_at: Option<u64>,
+    /// The ids of the rows that the latest import has refused. Release 0.1.2 does not tell.
+    #[doc(hidden)]
+    #[n(3)]
+    pub refused: Option<Vec<u64>>,
 }
 
 /// The progress that a job reported.

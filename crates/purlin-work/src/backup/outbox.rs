@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use purlin_host::{BackupError, Page, cut::Source};
-use purlin_work_engine::{Command, NewJob, Query, QueryResult, QueueChange, RefusalKind, Reply};
+use purlin_work_engine::{Command, NewJob, Query, QueryResult, QueueChange, Reply};
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -16,14 +16,16 @@ use crate::{
 
 pub(crate) const PART: &str = "jobs/outbox";
 pub(crate) const FORMAT: u32 = 2;
+/// Begins the refusal of single rows. The other rows of the page are restored, and so can the later pages be.
+pub const ROWS_REFUSED: &str = "some rows of the outbox are refused";
 /// An outbox that has had no reader for this long counts as retired.
 pub(crate) const RETIRED_AFTER_MS: u64 = 7 * 24 * 3_600_000;
 /// A reader reports to the store every five seconds.
 const REPORT_WITHIN: Duration = Duration::from_secs(7);
 
-/// A row's id, its time of creation, the number of its import or 0, and its job.
+/// A row's id, its time of creation, the number of the import that has enqueued it or 0, and its job.
 pub(crate) type Row = (u64, i64, u64, NewJob);
-/// The name of the outbox, the number of the store's last import from it, the store's history, and some rows.
+/// The name of the outbox, the number of the store's last import from it, the history of both, and some rows.
 pub(crate) type Rows = (String, u64, Option<u64>, Vec<Row>);
 
 pub(super) fn decode(page: &Page) -> Option<Rows> {
@@ -59,44 +61,44 @@ pub(super) fn unavailable(error: StoreError) -> BackupError {
     BackupError::Unavailable(error.to_string())
 }
 
+/// `history` is the present history of the store and its outbox.
 pub(super) async fn restore(
     store: &dyn Store,
     (source, saved, saved_history, rows): Rows,
+    history: Option<u64>,
 ) -> Result<(), BackupError> {
     // Its number is below all others, so this only repeats the reply to the last import.
     let repeat = Command::Import { source: source.clone(), sequence: 1, jobs: Vec::new() };
     let reply = store.execute(&[repeat]).await.map_err(unavailable)?.pop();
-    let Some(Reply::Imported { sequence: last, refused }) = reply else {
+    let Some(Reply::Imported { sequence: last, .. }) = reply else {
         return Err(BackupError::Refused("the job store has too many outboxes".to_owned()));
     };
-    // The same store has read on after the backup, so each row is a job or still in the outbox.
-    let history = store.history().await.map_err(unavailable)?;
+    // The same store has read on in the same outbox, so each row is a job or still there.
     if history.is_some() && history == saved_history && last > saved.max(1) {
         return Ok(());
     }
-    let waits = |(id, _, import, _): &Row| {
-        *import == 0 || *import > saved || (*import == last && refused.iter().any(|it| it.0 == *id))
-    };
+    let waits = |(_, _, import, _): &Row| *import == 0 || *import > saved;
     let enqueue = |(id, created_at, _, job): Row| Command::Enqueue {
         request: Command::request_of_row(&source, id, created_at),
         jobs: vec![job],
     };
-    let commands = Vec::from_iter(rows.into_iter().filter(waits).map(enqueue));
+    let (ids, commands): (Vec<_>, Vec<_>) =
+        rows.into_iter().filter(waits).map(|row| (row.0, enqueue(row))).unzip();
     if commands.is_empty() {
         return Ok(());
     }
     let commands = despite_drains(store, commands).await.map_err(unavailable)?;
-    for reply in store.execute(&commands).await.map_err(unavailable)? {
-        match reply.into_result() {
-            Err(refusal) if matches!(refusal.kind, RefusalKind::Full | RefusalKind::Conflict) => {
-                return Err(BackupError::Refused(refusal.message));
-            }
-            // The original store has refused it too.
-            Err(refusal) => tracing::warn!(why = refusal.message, "a row of the outbox is invalid"),
-            Ok(_) => {}
-        }
+    let replies = store.execute(&commands).await.map_err(unavailable)?;
+    let of_rows = commands.iter().zip(replies).filter(|it| matches!(it.0, Command::Enqueue { .. }));
+    let refusals = of_rows.zip(ids).filter_map(|((_, it), id)| Some((id, it.into_result().err()?)));
+    match &Vec::from_iter(refusals)[..] {
+        [] => Ok(()),
+        all @ [(id, first), ..] => Err(BackupError::Refused(format!(
+            "{ROWS_REFUSED} ({} or more), such as row {id}: {}",
+            all.len(),
+            first.message
+        ))),
     }
-    Ok(())
 }
 
 /// Returns a batch in which the draining queues accept `enqueues`. The restored rows have no outbox to wait in.
@@ -132,9 +134,15 @@ mod tests {
         work.store().execute(&[import]).await.unwrap();
         let rows = Vec::from_iter([(1, 7), (2, 8), (3, 0)].map(|it| (it.0, 0, it.1, job.clone())));
         for _ in 0..2 {
-            restore(&**work.store(), ("o".to_owned(), 7, None, rows.clone())).await.unwrap();
+            restore(&**work.store(), ("o".to_owned(), 7, None, rows.clone()), None).await.unwrap();
         }
         let status = work.query(Query::Status).await.unwrap();
         assert!(matches!(status, QueryResult::Status(it) if it.jobs == 3));
+
+        let rows = vec![(4, 0, 0, NewJob { depends_on: vec![99], ..job.clone() }), (5, 0, 0, job)];
+        let refused = restore(&**work.store(), ("o".to_owned(), 7, None, rows), None).await;
+        assert!(refused.unwrap_err().to_string().contains("row 4: invalid dependency"));
+        let status = work.query(Query::Status).await.unwrap();
+        assert!(matches!(status, QueryResult::Status(it) if it.jobs == 4));
     }
 }

@@ -91,9 +91,6 @@ pub(super) struct WorkFiles {
     /// The database of the store, unless another is set.
     #[cfg(feature = "postgres")]
     pub(super) outbox_url: Option<DatabaseUrl>,
-    /// Whether the outbox has its own URL.
-    #[cfg(feature = "postgres")]
-    pub(super) is_outbox_apart: bool,
 }
 
 pub(super) fn files(
@@ -137,7 +134,6 @@ pub(super) fn files(
             [JOBS, EVENTS].into_iter().find(shares).into_iter().fold(own.clone(), checked)
         });
         files.postgres_url = url.map(|url| checked(url, JOBS));
-        files.is_outbox_apart = own.is_some();
         files.outbox_url = own.or_else(|| files.postgres_url.clone());
     }
     Ok(files)

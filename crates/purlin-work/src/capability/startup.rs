@@ -133,9 +133,7 @@ impl Startup {
         let mut last_error = None;
         loop {
             let store = Arc::clone(self.work.store());
-            let restoring = self.work.inner.restoring.clone();
-            let node = crate::outbox::OnNode { restoring, is_apart: self.files.is_outbox_apart };
-            let started = crate::outbox::Outbox::start_on_node(url.clone(), store, node).await;
+            let started = crate::outbox::Outbox::start_at(url.clone(), store).await;
             let error = self.outbox.lock().insert(started).as_ref().err().cloned();
             let Some(error) = error else { return };
             wait_after("outbox", error, &mut last_error).await;

@@ -9,9 +9,10 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use minicbor::bytes::ByteVec;
 use purlin_host::{BackupError, Page, Pages, cut::Source};
 use purlin_work_engine::{
-    Command, Engine, JobId, JobRecord, JobView, Now, Query, QueryResult, Reply, Retention,
-    jobs_in_backup,
+    Capacity, Command, Engine, JobId, JobRecord, JobView, Now, Query, QueryResult, Reply,
+    Retention, jobs_in_backup,
 };
+use tokio::time::sleep;
 
 use super::{History, Moved, Rows};
 use crate::{
@@ -29,6 +30,8 @@ const PAGE_BYTES: usize = 512 * 1024;
 const OWN_BYTES_MAX: usize = crate::store::BATCH_BYTES_MAX / 2;
 /// A restore waits while more jobs than these must move, so that the engine deletes none.
 const SURPLUS_MAX: u64 = 10_000;
+/// Exceeds what a job needs in memory beyond the size of its page.
+const JOB_OVERHEAD_BYTES: usize = 1_024;
 const SURPLUS_POLL: Duration = Duration::from_millis(50);
 
 pub(crate) struct HistoryPart {
@@ -90,13 +93,28 @@ impl HistoryPart {
         Ok((jobs.split_inclusive(is_full).map(page).collect(), next))
     }
 
+    /// Loads `pages` in batches that leave the engine below the bounds at which it deletes ended jobs.
     async fn load(&self, pages: Vec<ByteVec>) -> Result<Vec<Reply>, StoreError> {
-        let surplus = Query::Surplus { keep: self.history.keep + SURPLUS_MAX };
-        while self.work.store().query(&surplus).await?.is_news() {
-            tokio::time::sleep(SURPLUS_POLL).await;
+        let store = self.work.store();
+        let QueryResult::Status(status) = store.query(&Query::Status).await? else {
+            return Err(super::unexpected());
+        };
+        if status.retention.ended_max != Retention::WITH_HISTORY {
+            sleep(self.history.start_using(&self.work).await?).await;
         }
-        let loads = Vec::from_iter(pages.into_iter().map(|page| Command::LoadBackup { page }));
-        self.work.load_backup(loads).await
+        let largest = pages.iter().map(|it| it.len()).max().unwrap_or(0) + JOB_OVERHEAD_BYTES;
+        let Capacity { jobs_max, bytes_max } = status.capacity;
+        let count = (jobs_max / 8).min(bytes_max / 16 / largest as u64).clamp(1, PAGE_JOBS.into());
+        let surplus = Query::Surplus { keep: self.history.keep + SURPLUS_MAX };
+        let (mut pages, mut replies) = (pages.into_iter().peekable(), Vec::new());
+        while pages.peek().is_some() {
+            while store.query(&surplus).await?.is_news() {
+                sleep(SURPLUS_POLL).await;
+            }
+            let loads = (0..count).zip(&mut pages).map(|(_, page)| Command::LoadBackup { page });
+            replies.extend(self.work.load_backup(loads.collect()).await?);
+        }
+        Ok(replies)
     }
 
     pub(crate) fn pages<'a>(&'a self, source: &'a Source) -> Pages<'a> {

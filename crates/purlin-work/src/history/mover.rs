@@ -99,7 +99,7 @@ impl History {
         let surplus = Query::Surplus { keep: self.keep };
         match store.poll(&surplus, POLL_WITHIN).await {
             Ok(answer) if !answer.is_news() => return Ok(Duration::ZERO),
-            Ok(_) if !is_used => return self.start_using(work).await,
+            Ok(_) if !is_used => return Ok(self.start_using(work).await?),
             Ok(_) => {}
             Err(_) => return Ok(CHECK_INTERVAL),
         }
@@ -118,7 +118,7 @@ impl History {
     }
 
     /// Creates the history, and lifts the engine's limit on ended jobs.
-    async fn start_using(&self, work: &Work) -> Result<Duration, WorkError> {
+    pub(super) async fn start_using(&self, work: &Work) -> Result<Duration, StoreError> {
         let is_postgres = work.store().name() == "postgres";
         if !is_postgres {
             match work.store().execute(&[Command::Move { jobs: Vec::new() }]).await {
@@ -135,7 +135,7 @@ impl History {
         self.rows.open().await?;
         let retention = self.retention(&**work.store()).await?;
         let retention = Some(Retention { ended_max: Retention::WITH_HISTORY, ..retention });
-        work.submit(Command::Configure { capacity: None, retention }).await?;
+        work.store().execute(&[Command::Configure { capacity: None, retention }]).await?;
         // On PostgreSQL no check tells the other nodes about a move, so they must read this first.
         Ok(if is_postgres { CHECK_INTERVAL } else { Duration::ZERO })
     }

@@ -7,23 +7,15 @@
 //! A failover can lose the mark and the delete, so that a row joins a second set. The engine
 //! therefore also remembers recent rows.
 
-use std::{
-    convert::Infallible,
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicU64, Ordering},
-    },
-};
+use std::{convert::Infallible, sync::Arc};
 
 use parking_lot::Mutex;
-use purlin_host::restoring::Restoring;
 use purlin_work_engine::{Command, NewJob, Query, QueryResult, Refusal, RefusalKind, Reply};
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, Row as _, postgres::PgRow, query};
 use tokio::time::{Instant, sleep};
 
 use super::{OutboxStatus, TABLE};
-use crate::adoption::UPGRADE_WITHIN;
 use crate::store::{
     Store, StoreError,
     database::{CHECK_INTERVAL, Connection, Database, POLL_INTERVAL, RETRY_PAUSE},
@@ -78,23 +70,10 @@ const READ_IF_USED: &str = "
     SELECT (extract(epoch FROM now()) * 1000000)::bigint FROM pg_sequences
     WHERE sequencename = 'purlin_outbox_imports' AND schemaname = ANY (current_schemas(false)) AND last_value IS NOT NULL";
 
-/// What the outbox of a node needs for backups. No backup reaches one that the application starts itself.
-#[derive(Default)]
-pub(crate) struct OnNode {
-    pub(crate) restoring: Restoring,
-    /// Whether the outbox has its own URL, so that its database can go back without the store.
-    pub(crate) is_apart: bool,
-}
-
 pub(super) struct Drain {
     database: Database,
     store: Arc<dyn Store>,
     status: Arc<Mutex<OutboxStatus>>,
-    node: OnNode,
-    /// When the store first refused to remember rows, which needs an upgrade of its Raft group.
-    refused_at: OnceLock<Instant>,
-    /// The time in microseconds at which this node's store has taken the outbox over from another, or 0.
-    taken_over_at: AtomicU64,
 }
 
 pub(super) struct Session {
@@ -169,9 +148,8 @@ impl Drain {
         database: Database,
         store: Arc<dyn Store>,
         status: Arc<Mutex<OutboxStatus>>,
-        node: OnNode,
     ) -> Self {
-        Self { database, store, status, node, refused_at: OnceLock::new(), taken_over_at: 0.into() }
+        Self { database, store, status }
     }
 
     pub(super) async fn run(self, session: Session) {
@@ -228,7 +206,6 @@ impl Drain {
             && known.iter().all(|it| it.source != source)
         {
             commands.push(Command::raise_tokens_and_ids(at_us.cast_unsigned()));
-            self.taken_over_at.store(at_us.cast_unsigned(), Ordering::Relaxed);
         }
         commands.push(Command::Import { source, sequence: 0, jobs: Vec::new() });
         self.store.execute(&commands).await.map(|_| session.is_reported = true)
@@ -293,12 +270,8 @@ impl Drain {
             }
         }
         let sequence = number.cast_unsigned();
-        let keys = Vec::from_iter(jobs.iter().map(|(id, created_at, _)| (*id, *created_at)));
         match self.send(source, sequence, jobs).await? {
             Some(Reply::Imported { sequence: latest, refused }) if latest == sequence => {
-                let imported =
-                    keys.into_iter().filter(|key| refused.iter().all(|it| it.0 != key.0));
-                self.remember(source, imported.collect()).await?;
                 for (id, refusal) in refused {
                     if refusal.kind == RefusalKind::Full {
                         kept.push(id, None);
@@ -332,65 +305,53 @@ impl Drain {
         sequence: u64,
         rows: Vec<(u64, i64, NewJob)>,
     ) -> Result<Option<Reply>, StoreError> {
-        let may_be_in_backup = self.may_be_in_backup(&rows);
         // In PostgreSQL this command costs a snapshot.
-        if may_be_in_backup || self.store.name() != "postgres" {
-            match self.import_once(source, sequence, &rows).await {
+        if self.store.name() != "postgres" {
+            let import =
+                Command::ImportRows { source: source.into(), sequence, rows: rows.clone() };
+            match self.store.execute(&[import]).await {
                 // The store has a member of an earlier release, or one that is down.
-                Err(StoreError::Unusable(_)) if !may_be_in_backup => {}
-                reply => return reply,
-            }
-        }
-        let all = rows.iter().map(|(id, ..)| (*id, RefusalKind::Conflict.with(""))).collect();
-        let jobs = rows.into_iter().map(|(id, _, job)| (id, job)).collect();
-        let import = Command::Import { source: source.into(), sequence, jobs };
-        Ok(match self.store.execute(&[import]).await?.pop() {
-            Some(Reply::Imported { sequence: latest, .. }) if latest != sequence => {
-                Some(Reply::Imported { sequence: latest, refused: all })
-            }
-            reply => reply,
-        })
-    }
-
-    /// Sends a set whose rows the store remembers, and compares with those that it has had.
-    async fn import_once(
-        &self,
-        source: &str,
-        sequence: u64,
-        rows: &[(u64, i64, NewJob)],
-    ) -> Result<Option<Reply>, StoreError> {
-        let import = [Command::ImportRows { source: source.into(), sequence, rows: rows.to_vec() }];
-        loop {
-            match self.store.execute(&import).await {
-                // The first refusal begins the upgrade of a new Raft group.
-                Err(StoreError::Unusable(_))
-                    if self.refused_at.get_or_init(Instant::now).elapsed() < UPGRADE_WITHIN =>
-                {
-                    sleep(POLL_INTERVAL).await;
-                }
+                Err(StoreError::Unusable(_)) => {}
                 replies => return Ok(replies?.pop()),
             }
         }
+        self.send_in_steps(source, sequence, rows).await
     }
 
-    /// Whether one of `rows` is older than the last restore or than this store, and so may be a job of a backup too.
-    fn may_be_in_backup(&self, rows: &[(u64, i64, NewJob)]) -> bool {
-        let restored_at = self.node.restoring.restored_at(crate::backup::PART).unwrap_or(0);
-        let before = restored_at.max(self.taken_over_at.load(Ordering::Relaxed)).cast_signed();
-        before > 0 && rows.iter().any(|(_, created_at, _)| *created_at < before)
-    }
-
-    /// Makes a store in PostgreSQL remember the imported `rows`, by requests without jobs, which cost no snapshot. A backup
-    /// then has their keys. A store in the outbox's database needs none, because it goes back together with the rows.
-    async fn remember(&self, source: &str, rows: Vec<(u64, i64)>) -> Result<(), StoreError> {
-        if !self.node.is_apart || self.store.name() != "postgres" || rows.is_empty() {
-            return Ok(());
-        }
-        let request = |(id, created_at)| Command::Enqueue {
+    /// Has the effect of [`Command::ImportRows`], with commands of version 1.
+    async fn send_in_steps(
+        &self,
+        source: &str,
+        sequence: u64,
+        rows: Vec<(u64, i64, NewJob)>,
+    ) -> Result<Option<Reply>, StoreError> {
+        let request = |(id, created_at), jobs| Command::Enqueue {
             request: Command::request_of_row(source, id, created_at),
-            jobs: Vec::new(),
+            jobs,
         };
-        self.store.execute(&Vec::from_iter(rows.into_iter().map(request))).await.map(drop)
+        // A job without a kind is refused, unless the store has the reply to its request.
+        let probes = rows.iter().map(|it| request((it.0, it.1), vec![NewJob::default()]));
+        let replies = match Vec::from_iter(probes) {
+            none if none.is_empty() => Vec::new(),
+            probes => self.store.execute(&probes).await?,
+        };
+        let unknown = rows.into_iter().zip(replies).filter(|it| matches!(it.1, Reply::Refused(_)));
+        let (keys, jobs): (Vec<_>, Vec<_>) =
+            unknown.map(|((id, created_at, job), _)| ((id, created_at), (id, job))).unzip();
+        let import = Command::Import { source: source.into(), sequence, jobs };
+        let reply = self.store.execute(&[import]).await?.pop();
+        let Some(Reply::Imported { sequence: latest, refused }) = &reply else { return Ok(reply) };
+        if *latest != sequence {
+            let refused = keys.iter().map(|it| (it.0, RefusalKind::Conflict.with(""))).collect();
+            return Ok(Some(Reply::Imported { sequence: *latest, refused }));
+        }
+        // The store remembers a request without jobs too. The set stays in the table until it has.
+        let imported = keys.into_iter().filter(|key| refused.iter().all(|it| it.0 != key.0));
+        let requests = Vec::from_iter(imported.map(|key| request(key, Vec::new())));
+        if !requests.is_empty() {
+            self.store.execute(&requests).await?;
+        }
+        Ok(reply)
     }
 
     /// Clears the error of the rows whose queue no longer drains.

@@ -13,7 +13,7 @@ use crate::{
     backup::outbox::{FORMAT, PART, Rows},
     store::{
         DatabaseUrl, Store, StoreError,
-        database::{Connection, Database},
+        database::{Connection, Database, Timeline},
         pinned, postgres,
     },
 };
@@ -34,6 +34,8 @@ struct Pass {
     connection: Connection,
     source: String,
     sequence: u64,
+    /// The rows that the import `sequence` has refused.
+    refused: Vec<u64>,
     history: Option<u64>,
     after: i64,
 }
@@ -46,6 +48,11 @@ impl Export {
 
     pub(crate) async fn pin(&self) -> Option<Box<dyn Participant>> {
         if self.is_in_store { None } else { Some(self.database.pin(SNAPSHOT).await) }
+    }
+
+    /// Returns the value that a page would have now, if the outbox is readable.
+    pub(crate) async fn present_history(&self, store: &dyn Store) -> Option<u64> {
+        history(store, &mut self.database.connect().await.ok()?).await.ok()?
     }
 
     pub(crate) fn pages<'a>(&'a self, store: &'a dyn Store, source: &'a Source) -> Pages<'a> {
@@ -84,9 +91,14 @@ impl Export {
         let mut rows: Rows = (pass.source.clone(), pass.sequence, pass.history, Vec::new());
         for row in &found {
             pass.after = row.try_get(0)?;
-            if let Ok(job) = parse(row.try_get(3)?, &fields) {
-                let import = row.try_get::<i64, _>(2)?.cast_unsigned();
-                rows.3.push((pass.after.cast_unsigned(), row.try_get(1)?, import, job));
+            if let Ok(job) = parse(row.try_get(3)?, &fields)
+                && crate::enqueue::check(job.clone()).is_ok()
+            {
+                let (id, import) =
+                    (pass.after.cast_unsigned(), row.try_get::<i64, _>(2)?.cast_unsigned());
+                // Only for its latest import may the store still lack the request keys.
+                let is_job = import == pass.sequence && !pass.refused.contains(&id);
+                rows.3.push((id, row.try_get(1)?, if is_job { import } else { 0 }, job));
             }
         }
         let encode = || minicbor::to_vec(&rows).expect("encoding to memory cannot fail");
@@ -105,13 +117,21 @@ impl Export {
             return Ok(None);
         }
         let source: String = connection.transact_row(NAME).await?.try_get(0)?;
-        let mut sequence = 0;
+        let (mut sequence, mut refused) = (0, Vec::new());
         if crate::backup::is_in(cut)
             && let QueryResult::Outboxes(all) = pinned::query(cut, &Query::Outboxes).await?
+            && let Some(view) = all.into_iter().find(|it| it.source == source)
         {
-            sequence = all.iter().find(|it| it.source == source).map_or(0, |it| it.sequence);
+            (sequence, refused) = (view.sequence, view.refused.unwrap_or_default());
         }
-        let history = store.history().await?;
-        Ok(Some(Pass { connection, source, sequence, history, after: 0 }))
+        let history = history(store, &mut connection).await?;
+        Ok(Some(Pass { connection, source, sequence, refused, history, after: 0 }))
     }
+}
+
+/// Returns a number that changes whenever the store or the outbox may have gone back.
+async fn history(store: &dyn Store, outbox: &mut Connection) -> Result<Option<u64>, StoreError> {
+    let read = format!("SELECT {} + 'purlin_outbox'::regclass::oid::bigint", Timeline::STARTED_AT);
+    let own: i64 = outbox.transact_row(&read).await?.try_get(0)?;
+    Ok(store.history().await?.map(|it| it.wrapping_add(own.cast_unsigned())))
 }

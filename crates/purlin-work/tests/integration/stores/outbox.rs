@@ -36,8 +36,10 @@ async fn each_committed_row_becomes_exactly_one_job() {
     }
     rows_wait_while_the_store_is_full(&server).await;
     a_restored_marked_row_waits_for_an_operator(&server).await;
-    rows_that_a_failover_brings_back_are_not_enqueued_again(&server).await;
-    a_store_of_engine_version_1_is_fed(&server).await;
+    let postgres = Schema::create(&server, "other_store").await.open().await;
+    for (name, store) in [("new", in_memory()), ("old", of_version_1()), ("sql", postgres)] {
+        rows_that_a_failover_brings_back_are_not_enqueued_again(&server, name, store).await;
+    }
     a_table_of_format_1_is_drained_and_loses_its_trigger(&server).await;
     a_role_that_cannot_drop_the_trigger_still_drains(&server).await;
     a_row_that_many_rows_overtook_is_drained(&server).await;
@@ -92,8 +94,13 @@ async fn only_committed_rows_become_jobs(schema: &mut Schema, store: &Arc<dyn St
 async fn a_lost_reply_enqueues_nothing_twice(schema: &mut Schema, store: &Arc<dyn Store>) {
     let lossy: Arc<dyn Store> = Arc::new(Intercepted(store.clone(), |store, commands| {
         Box::pin(async {
-            store.execute(commands).await?;
-            Err(StoreError::Unknown("lost".into()))
+            let replies = store.execute(commands).await?;
+            match commands {
+                [Command::Import { sequence: 1.., .. } | Command::ImportRows { .. }] => {
+                    Err(StoreError::Unknown("lost".into()))
+                }
+                _ => Ok(replies),
+            }
         })
     }));
     schema.insert(522, 525).await;
@@ -149,8 +156,12 @@ async fn a_restored_marked_row_waits_for_an_operator(server: &TestPostgres) {
     until("the row is reported", || outbox.status().failed_rows == 1).await;
 }
 
-async fn rows_that_a_failover_brings_back_are_not_enqueued_again(server: &TestPostgres) {
-    let (mut schema, store) = (Schema::create(server, "failover").await, in_memory());
+async fn rows_that_a_failover_brings_back_are_not_enqueued_again(
+    server: &TestPostgres,
+    name: &str,
+    store: Arc<dyn Store>,
+) {
+    let mut schema = Schema::create(server, &format!("failover_{name}")).await;
     drop(schema.outbox(&store).await);
     schema.insert(1, 3).await;
     schema.run("CREATE TABLE standby AS SELECT * FROM purlin_outbox").await;
@@ -167,18 +178,13 @@ async fn rows_that_a_failover_brings_back_are_not_enqueued_again(server: &TestPo
     assert_eq!(schema.number("SELECT count(*) FROM purlin_outbox").await, 0);
 }
 
-async fn a_store_of_engine_version_1_is_fed(server: &TestPostgres) {
-    let mut schema = Schema::create(server, "version_1").await;
-    let store: Arc<dyn Store> =
-        Arc::new(Intercepted(in_memory(), |store, commands| {
-            match commands.iter().all(|command| command.since() == 1) {
-                true => store.execute(commands),
-                false => Box::pin(async { Err(StoreError::Unusable("too new".into())) }),
-            }
-        }));
-    let _outbox = schema.outbox(&store).await;
-    schema.insert(1, 3).await;
-    schema.assert_drained(&store, 3).await;
+fn of_version_1() -> Arc<dyn Store> {
+    Arc::new(Intercepted(in_memory(), |store, commands| {
+        match commands.iter().all(|command| command.since() == 1) {
+            true => store.execute(commands),
+            false => Box::pin(async { Err(StoreError::Unusable("too new".into())) }),
+        }
+    }))
 }
 
 async fn stored_table(server: &TestPostgres, name: &str) -> Schema {
