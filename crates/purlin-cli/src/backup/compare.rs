@@ -12,6 +12,7 @@ use purlin_server::backup::{Backup, BackupReader, RestoreState};
 use super::{download, report::is_exact};
 
 const HISTORY: &str = "jobs/history";
+const OUTBOX: &str = "jobs/outbox";
 /// The difference of a tenant that only other cells have.
 pub(super) const NO_COPY: &str = "this cell has no copy of it";
 
@@ -56,7 +57,7 @@ pub(super) async fn compare(
         state.merged.iter().any(|it| it == "jobs") && parts.iter().any(|it| *it == "jobs");
     selection.skip.retain(|it| it != HISTORY);
     selection.skip.extend((!lists_history).then(|| HISTORY.to_owned()));
-    selection.skip.push("jobs/outbox".to_owned());
+    selection.skip.push(OUTBOX.to_owned());
     let progress = progress_bar("{spinner} comparing  {bytes}  {elapsed}", output);
     let mut body = download(node, Some((&selection, Some(&state.id)))).await?;
     let mut reader =
@@ -118,6 +119,10 @@ fn differences(
             (0, 0) => (format!("it has {count} items, and the backup has {expected}"), is_merged),
             // Each flag that the restore has changed has a longer history.
             (0, _) if kind == "flags" && is_merged => continue,
+            // A row of the outbox can replace the arguments of a unique job.
+            (0, _) if kind == "jobs" && !is_merged && backup.contents.0.contains_key(OUTBOX) => {
+                continue;
+            }
             (0, changed) => (format!("{changed} of the backup's items have changed"), is_merged),
             (missing, _) => (
                 format!("{missing} of the backup's items are missing or have another value"),

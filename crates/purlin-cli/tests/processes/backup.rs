@@ -673,3 +673,26 @@ fn no_other_member_stands_in_for_a_node_with_embedded_jobs() {
     assert!(user.expect_exit(1, "backup file").contains("only it has its embedded jobs"));
     assert!(user.expect_exit(0, "backup file --only jobs,tables").contains("1 job"));
 }
+
+#[test]
+fn a_lower_limit_moves_the_restored_ended_jobs_to_the_history() {
+    let (old, mut sandbox) = (Cluster::start(1), Sandbox::new());
+    sandbox.env.push(("PURLIN_WORK__JOBS_MAX", "100".to_owned()));
+    let new = Cluster::start_with(sandbox, 1, &[]);
+    fs::write(old.sandbox.path("lines"), "{}\n".repeat(200)).unwrap();
+    old.sandbox.wait_for_output("jobs ls", "");
+    old.sandbox.expect_exit(0, "jobs enqueue mail -f lines");
+    old.sandbox.expect_exit(0, "jobs cancel --kind mail");
+    old.sandbox.expect_exit(0, &format!("backup {}", new.sandbox.path("file").display()));
+    new.sandbox.wait_for_output("restore file", "200 jobs");
+    wait_for_move(&new);
+    wait_until("the limit applies", TIMEOUT, || {
+        let lines = old.sandbox.path("lines").display().to_string();
+        let output = new.sandbox.run(&["jobs", "enqueue", "other", "-f", &lines]);
+        code_and_output(&output).2.contains("limit 100;").then_some(())
+    });
+    assert_eq!(
+        new.sandbox.expect_exit(0, "jobs ls --kind mail --limit 300").matches("mail").count(),
+        200
+    );
+}

@@ -654,3 +654,15 @@ fn a_history_that_exceeds_the_capacity_of_the_store_is_restored_whole() {
         |it: &Cluster| it.sandbox.expect_exit(0, "jobs ls --limit 200").matches("mail").count();
     assert_eq!([&old, &new].map(count), [90, 90]);
 }
+
+#[test]
+fn a_waiting_row_that_replaces_a_job_passes_the_comparison() {
+    let Some(server) = Server::start() else { return };
+    let ((old, url), new) = (server.node("old", OUTBOX), Cluster::start(1));
+    old.sandbox.expect_exit(0, "jobs enqueue mail 1 --unique k --queue post");
+    old.sandbox.expect_exit(0, "jobs queues drain post");
+    let job =
+        r#"{"kind": "mail", "queue": "post", "args": 2, "unique": {"key": "k", "replace": true}}"#;
+    run("psql", &url, &["-c", &format!("INSERT INTO purlin_outbox (job) VALUES ('{job}')")]);
+    assert!(copy(&old, &new).contains("1 outbox row"));
+}

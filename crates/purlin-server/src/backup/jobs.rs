@@ -7,7 +7,7 @@ use purlin::{
     host::{BackupError, Page, cut::Source},
     work::{
         Work, WorkCapability, WorkError, WorkStore, backup,
-        engine::{Command, JobFilter, Query, QueryResult, Retention, paused_cron_in_backup},
+        engine::{Command, JobFilter, Query, QueryResult, paused_cron_in_backup},
         store::StoreError,
     },
 };
@@ -236,10 +236,8 @@ where
 
 /// Loads one page of jobs. Returns a refusal as text, so that the rest of the backup is restored.
 async fn load_jobs(work: &Work, mut page: Vec<u8>) -> Result<Option<String>, WorkError> {
-    let status = work.query(Query::Status).await?;
-    if matches!(status, QueryResult::Status(it) if it.retention.ended_max == Retention::WITH_HISTORY)
-    {
-        page = Command::page_keeping_history(page);
+    if let QueryResult::Status(status) = work.query(Query::Status).await? {
+        page = Command::page_keeping_limits(page, &status);
     }
     let (paused, page) = (paused_cron_in_backup(&page), Command::page_to_restore(page));
     let now_ms = work.clock().wall().as_millis();
@@ -274,7 +272,10 @@ async fn missing_jobs(
 
 #[cfg(test)]
 mod tests {
-    use purlin::work::testing::TestWork;
+    use purlin::work::{
+        engine::{Capacity, Retention},
+        testing::TestWork,
+    };
 
     use super::*;
 
@@ -305,20 +306,25 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_backup_without_a_history_does_not_hide_that_of_the_store() {
+    async fn a_backup_does_not_hide_the_history_of_the_store_or_lower_its_limits() {
         let (old, new) = (TestWork::manual(), TestWork::manual());
         // The first command makes the node write its own retention. The clock advances only after that.
         new.execute(Command::Configure { capacity: None, retention: None }).await.unwrap();
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let retention = Retention { ended_max: Retention::WITH_HISTORY, ..Retention::default() };
-        new.execute(Command::Configure { capacity: None, retention: Some(retention) })
+        let retention = Retention {
+            ended_max: Retention::WITH_HISTORY,
+            completed_ms: 1 << 40,
+            ..Retention::default()
+        };
+        let capacity = Capacity { jobs_max: 1 << 30, ..Capacity::default() };
+        new.execute(Command::Configure { capacity: Some(capacity), retention: Some(retention) })
             .await
             .unwrap();
         let answer = old.query(Query::Backup { cursor: None }).await.unwrap();
         let QueryResult::Backup { page, .. } = answer else { panic!() };
         assert_eq!(load_jobs(&new, page.to_vec()).await.unwrap(), None);
         let QueryResult::Status(status) = new.query(Query::Status).await.unwrap() else { panic!() };
-        assert_eq!(status.retention.ended_max, Retention::WITH_HISTORY);
+        assert_eq!((status.capacity, status.retention), (capacity, retention));
     }
 
     #[tokio::test(start_paused = true)]

@@ -118,12 +118,30 @@ impl Command {
         decoded.encoded()
     }
 
-    /// Returns the backup page `page` for a store that has a history. Its load would otherwise hide that history.
+    /// Returns the backup page `page` for the store with `status`. Its load would otherwise hide a history, or delete
+    /// jobs by a lower limit or a shorter retention. Only an empty store gives up a higher value, if that is the initial one.
     #[doc(hidden)]
     #[must_use]
-    pub fn page_keeping_history(page: Vec<u8>) -> Vec<u8> {
+    pub fn page_keeping_limits(page: Vec<u8>, status: &crate::EngineStatus) -> Vec<u8> {
         let Some(mut decoded) = decode(&page).ok().filter(|it| it.is_first) else { return page };
-        decoded.header.retention.ended_max = crate::Retention::WITH_HISTORY;
+        let (initial, Header { capacity, retention, .. }) =
+            (Header::default(), &mut decoded.header);
+        let has_history = status.retention.ended_max == crate::Retention::WITH_HISTORY;
+        for (saved, own, initial) in [
+            (&mut capacity.jobs_max, status.capacity.jobs_max, initial.capacity.jobs_max),
+            (&mut capacity.bytes_max, status.capacity.bytes_max, initial.capacity.bytes_max),
+            (
+                &mut retention.completed_ms,
+                status.retention.completed_ms,
+                initial.retention.completed_ms,
+            ),
+            (&mut retention.failed_ms, status.retention.failed_ms, initial.retention.failed_ms),
+            (&mut retention.ended_max, status.retention.ended_max, initial.retention.ended_max),
+        ] {
+            if own != initial || status.jobs > 0 || has_history {
+                *saved = own.max(*saved);
+            }
+        }
         decoded.encoded()
     }
 

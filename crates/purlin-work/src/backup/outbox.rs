@@ -94,7 +94,8 @@ pub(super) async fn restore(
     match &Vec::from_iter(refusals)[..] {
         [] => Ok(()),
         all @ [(id, first), ..] => Err(BackupError::Refused(format!(
-            "{ROWS_REFUSED} ({} or more), such as row {id}: {}",
+            "{ROWS_REFUSED} ({} or more), such as row {id}: {}. If that cannot be mended, \
+             `purlin restore --abandon` loses only those rows",
             all.len(),
             first.message
         ))),

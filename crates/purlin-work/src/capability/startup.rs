@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use purlin_backend::{Founders, Record, wait_after};
 use purlin_core::Clock;
 use purlin_host::DataDir;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{DeferredStore, WorkSection, WorkStore};
 use crate::{
@@ -18,6 +18,8 @@ use crate::{
 /// The subdirectory of the data dir that holds the embedded store.
 pub(super) const EMBEDDED_DIR: &str = "work";
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// How long a lower capacity waits for ended jobs to move to the history.
+const MOVE_WITHIN: Duration = Duration::from_secs(60);
 
 type Task = BoxFuture<'static, ()>;
 
@@ -153,13 +155,35 @@ pub(super) fn outbox_problem(outbox: &OutboxState) -> Option<String> {
 }
 
 async fn set_capacity(work: &Work, section: &WorkSection) -> Result<(), WorkError> {
-    if section.jobs_max.or(section.bytes_max).is_some()
+    let deadline = Instant::now() + MOVE_WITHIN;
+    while section.jobs_max.or(section.bytes_max).is_some()
         && let QueryResult::Status(status) = work.query(Query::Status).await?
     {
-        let mut capacity = status.capacity;
-        capacity.jobs_max = section.jobs_max.unwrap_or(capacity.jobs_max);
-        capacity.bytes_max = section.bytes_max.unwrap_or(capacity.bytes_max);
+        let mut wanted = status.capacity;
+        wanted.jobs_max = section.jobs_max.unwrap_or(wanted.jobs_max);
+        wanted.bytes_max = section.bytes_max.unwrap_or(wanted.bytes_max);
+        // The engine deletes ended jobs at twice the share of the capacity at which they move to the history. So the
+        // capacity falls by a third at a time, and only when they have moved.
+        let mut capacity = wanted;
+        if wanted != status.capacity && work.inner.history.is_some() && Instant::now() < deadline {
+            if work
+                .store()
+                .query(&Query::Surplus { keep: u64::MAX })
+                .await
+                .is_ok_and(|it| it.is_news())
+            {
+                sleep(RETRY_DELAY).await;
+                continue;
+            }
+            let step = |limit: u64, used: u64| (limit / 3 * 2).min(used.saturating_mul(8));
+            capacity.jobs_max = step(status.capacity.jobs_max, status.jobs).max(wanted.jobs_max);
+            capacity.bytes_max =
+                step(status.capacity.bytes_max, status.bytes).max(wanted.bytes_max);
+        }
         work.execute(Command::Configure { capacity: Some(capacity), retention: None }).await?;
+        if capacity == wanted {
+            break;
+        }
     }
     if !section.history
         && let QueryResult::Status(status) = work.query(Query::Status).await?

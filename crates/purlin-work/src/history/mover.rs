@@ -18,8 +18,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a page of fewer than [`FULL_PAGE`] jobs, so that more jobs share a flush.
 const MOVE_INTERVAL: Duration = Duration::from_millis(100);
 const FULL_PAGE: usize = 100;
-/// The pause while the job store has members of an older release.
-const UPGRADE_INTERVAL: Duration = Duration::from_secs(10);
 /// The job events within one [`MOVE_INTERVAL`] that count as a burst. A job that succeeds causes
 /// three events, so this is 10,000 jobs a second.
 const BURST_EVENTS: u64 = 3_000;
@@ -127,7 +125,7 @@ impl History {
                         why,
                         "ended jobs stay in memory until all members are upgraded"
                     );
-                    return Ok(UPGRADE_INTERVAL);
+                    return Ok(CHECK_INTERVAL);
                 }
                 result => drop(result?),
             }
