@@ -48,7 +48,8 @@ enum Piece {
     Head(u64),
     /// Streams that have no event left.
     Emptied(Vec<Cut>),
-    /// The position and id of the oldest event. It comes first, and tells another history from this one.
+    /// The position and id of the oldest event. It comes first, and tells another history from this one. If all events
+    /// were removed, it has the head and no id.
     Origin(u64, String),
 }
 
@@ -185,8 +186,12 @@ impl Step {
                     Self::records(&scope, subjects::PREFIX.to_owned()),
                     Self::Skips(scope.clone()),
                 ]);
-                let oldest = scope.read(Query::all()).limit(1).await?.events.pop();
-                (steps, oldest.map(|it| (scope, Piece::Origin(it.position, it.id().into()))))
+                let head = scope.info().await?.head;
+                let origin = match scope.read(Query::all()).limit(1).await?.events.pop() {
+                    Some(oldest) => Some(Piece::Origin(oldest.position, oldest.id().into())),
+                    None => (head > 0).then(|| Piece::Origin(head, String::new())),
+                };
+                (steps, origin.map(|it| (scope, it)))
             }
             Self::Subscription(scope, mut state) => {
                 let records = state.copy(scope.now_ms());
@@ -273,14 +278,18 @@ async fn write(scope: &Scope, piece: Piece, at_us: u64) -> Result<(), EventError
             crate::Consumer::new(scope, name).delete().await?;
             scope.commit(&Commit { checks: Vec::new(), writes }).await.map(drop)
         }
-        Piece::Origin(position, id) => match scope.event_at(position).await? {
-            Some(stored) if stored.id() != id => Err(EventError::Invalid(format!(
-                "scope {} has other events than the backup: restore it under another name with --as, or into a new cluster",
-                scope.name()
-            ))),
-            Some(_) => Ok(()),
-            None => delete_unused_keys(scope).await,
-        },
+        Piece::Origin(position, id) => {
+            match scope.read(Query::all()).limit(1).await?.events.pop() {
+                None => delete_unused_keys(scope).await,
+                Some(oldest) if Box::pin(continues(scope, &oldest, (position, &id))).await? => {
+                    Ok(())
+                }
+                Some(_) => Err(EventError::Invalid(format!(
+                    "scope {} has other events than the backup: restore it under another name with --as, or into a new cluster",
+                    scope.name()
+                ))),
+            }
+        }
         Piece::Records(writes) if writes.first().is_some_and(|it| it.0 == skips::KEY) => {
             let saved =
                 writes[0].1.as_ref().and_then(|it| serde_json::from_slice::<Saved>(it).ok());
@@ -309,6 +318,18 @@ async fn write(scope: &Scope, piece: Piece, at_us: u64) -> Result<(), EventError
             Ok(())
         }
     }
+}
+
+/// Whether a scope with the event `oldest` has the origin of a backup, or may have removed it since.
+async fn continues(
+    scope: &Scope,
+    oldest: &Event,
+    (position, id): (u64, &str),
+) -> Result<bool, EventError> {
+    Ok(match scope.event_at(position).await? {
+        Some(stored) => stored.id() == id,
+        None => oldest.position > position && scope.skips().await?.end_of_lost(position).is_none(),
+    })
 }
 
 /// Deletes the keys of the subjects while the scope has no event. A refused append leaves such a key, which would

@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use purlin_backend::{Founders, Record, wait_after};
 use purlin_core::Clock;
 use purlin_host::DataDir;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::{DeferredStore, WorkSection, WorkStore};
 use crate::{
@@ -18,8 +18,6 @@ use crate::{
 /// The subdirectory of the data dir that holds the embedded store.
 pub(super) const EMBEDDED_DIR: &str = "work";
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// How long a lower capacity waits for ended jobs to move to the history.
-const MOVE_WITHIN: Duration = Duration::from_secs(60);
 
 type Task = BoxFuture<'static, ()>;
 
@@ -71,9 +69,18 @@ impl Startup {
             if let Some(task) = maintenance {
                 tasks.spawn(task);
             }
-            while set_capacity(&self.work, &self.section).await.is_err() {
+            let (work, section) = (self.work.clone(), self.section.clone());
+            let mut applied = set_capacity(&work, &section).await;
+            while applied.is_err() {
                 sleep(RETRY_DELAY).await;
+                applied = set_capacity(&work, &section).await;
             }
+            tasks.spawn(async move {
+                while !matches!(applied, Ok(true)) {
+                    sleep(RETRY_DELAY).await;
+                    applied = set_capacity(&work, &section).await;
+                }
+            });
             #[cfg(feature = "postgres")]
             {
                 let (work, outbox) = (self.work.clone(), Arc::clone(&self.outbox));
@@ -154,8 +161,8 @@ pub(super) fn outbox_problem(outbox: &OutboxState) -> Option<String> {
     status.error.or_else(|| status.first_failure.map(|why| format!("{count} refused rows: {why}")))
 }
 
-async fn set_capacity(work: &Work, section: &WorkSection) -> Result<(), WorkError> {
-    let deadline = Instant::now() + MOVE_WITHIN;
+/// Returns `false` if a lower capacity must wait for ended jobs to move to the history.
+async fn set_capacity(work: &Work, section: &WorkSection) -> Result<bool, WorkError> {
     while section.jobs_max.or(section.bytes_max).is_some()
         && let QueryResult::Status(status) = work.query(Query::Status).await?
     {
@@ -165,15 +172,14 @@ async fn set_capacity(work: &Work, section: &WorkSection) -> Result<(), WorkErro
         // The engine deletes ended jobs at twice the share of the capacity at which they move to the history. So the
         // capacity falls by a third at a time, and only when they have moved.
         let mut capacity = wanted;
-        if wanted != status.capacity && work.inner.history.is_some() && Instant::now() < deadline {
+        if wanted != status.capacity && work.inner.history.is_some() {
             if work
                 .store()
                 .query(&Query::Surplus { keep: u64::MAX })
                 .await
                 .is_ok_and(|it| it.is_news())
             {
-                sleep(RETRY_DELAY).await;
-                continue;
+                return Ok(false);
             }
             let step = |limit: u64, used: u64| (limit / 3 * 2).min(used.saturating_mul(8));
             capacity.jobs_max = step(status.capacity.jobs_max, status.jobs).max(wanted.jobs_max);
@@ -192,5 +198,5 @@ async fn set_capacity(work: &Work, section: &WorkSection) -> Result<(), WorkErro
         let retention = Retention { ended_max: Retention::default().ended_max, ..status.retention };
         work.execute(Command::Configure { capacity: None, retention: Some(retention) }).await?;
     }
-    Ok(())
+    Ok(true)
 }
