@@ -73,7 +73,7 @@ endpoints! {
         traffic: Traffic::Critical,
         audit: Audit::Always,
         query: {
-            /// Records the restore under this id, which closes its parts. The same id continues it; default: no record
+            /// Records the restore under this id, which closes its parts. The same id continues it. One that differs only after a `#` takes it over; default: no record
             id: String,
             /// The parts that are restored, with commas between them; default: all
             only: String,
@@ -130,6 +130,8 @@ endpoints! {
         traffic: Traffic::Critical,
         audit: Audit::Always,
         query: {
+            /// Writes only while the restore with this id is unfinished
+            id: String,
             /// How many numbers each sequence skips; default 0
             sequence_gap: u32,
             /// `all`: each set and map of the batch loses the entries that the batch does not have. `all_but_first`: the same, for a batch that begins in the middle of a set or map. Default: entries are only added
@@ -138,6 +140,7 @@ endpoints! {
         body: Data<Binary> = "Whole frames of a backup, without the first",
         response: 200 Json<RestoreReport>,
         errors: [&[
+            (409, "`no_restore`: the restore has ended, or another command continues it"),
             (413, "The batch exceeds 1 GiB"),
             (422, "A record is invalid"),
             (500, "The records are not known to be on disk"),

@@ -77,7 +77,8 @@ pub(crate) async fn restore(
     begun.unaware.iter().for_each(|it| {
         output.note(&format!("a member may serve clients during the restore: {it}"))
     });
-    let endpoint = RestoreRecords::new().sequence_gap(args.sequence_gap);
+    let id = begun.state.as_ref().map(|it| it.id.as_str());
+    let endpoint = RestoreRecords::new().sequence_gap(args.sequence_gap).id(id);
     let mut upload = Upload {
         node: &node,
         endpoint,
@@ -114,6 +115,10 @@ pub(crate) async fn restore(
         Err(failure) => failure.text().unwrap_or_default().to_owned(),
     };
     let advice = match upload.state {
+        // A repetition could overwrite what clients have written since the other command has ended.
+        Some(_) if reason.contains("no_restore") => {
+            "repeat the command only if `purlin status` shows an unfinished restore"
+        }
         Some(_) => {
             "fix the cause and repeat the command, or give up the rest with `purlin restore --abandon`"
         }
@@ -212,13 +217,15 @@ impl Plan {
     }
 
     /// Identifies the backup and the selected parts, so that the same command continues an interrupted restore.
+    /// The end differs, so that the nodes refuse the earlier command if that wakes up.
     fn id(&self) -> String {
         let BackupSummary { cluster, node, taken_at_ms, revision, .. } = &self.backup.summary;
         let names = format!(
             "{cluster} {node} {taken_at_ms} {revision} {:?} {}",
             self.edit.selection.only, self.targets
         );
-        format!("{:016x}", Fnv1a::hash(names.as_bytes()))
+        let command = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), ());
+        format!("{:016x}#{command:016x}", Fnv1a::hash(names.as_bytes()))
     }
 
     async fn begin(&self, node: &Client, args: &RestoreArgs) -> Result<RestoreReport, Failure> {

@@ -696,3 +696,100 @@ fn a_lower_limit_moves_the_restored_ended_jobs_to_the_history() {
         200
     );
 }
+
+#[test]
+fn a_frozen_restore_writes_nothing_after_its_repetition() {
+    let (old, new) = (Cluster::start(1), Cluster::start(3));
+    old.sandbox.wait_for_output("kv put plan gold", "");
+    for line in ["table create users --key id", r#"table put users {"id":1,"plan":"gold"}"#] {
+        old.sandbox.expect_exit(0, line);
+    }
+    let (user, restore) = (&new.sandbox, "restore file --overwrite");
+    old.sandbox.expect_exit(0, &format!("backup {}", user.path("file").display()));
+    user.wait_for_output("--node n3 kv ls", "");
+    let first = new.at(3, &Vec::from_iter(restore.split(' '))).stderr(Stdio::null()).spawn();
+    wait_until("the restore has begun", TIMEOUT, || {
+        let record = fs::read_to_string(new.dir().join("n1/data/restore")).ok()?;
+        (!record.contains("version 0\n")).then_some(())
+    });
+    new.signal(3, Signal::SIGSTOP);
+    for line in [restore, "kv put plan iron", r#"table put users {"id":1,"plan":"iron"}"#] {
+        user.wait_for_output(&format!("--node {} {line}", new.url(1)), "");
+    }
+    new.signal(3, Signal::SIGCONT);
+    first.unwrap().wait().unwrap();
+    for line in ["kv get plan", "table get users 1"] {
+        user.wait_for_output(&format!("--node n1 {line}"), "");
+        assert!(user.expect_exit(0, &format!("--node n1 {line}")).contains("iron"), "{line}");
+    }
+}
+
+#[test]
+fn a_table_source_passes_over_the_rows_of_a_repeated_restore() {
+    let with_pipeline = |sandbox: &Sandbox| {
+        let work = "pipelines.bills = {source = {table = 'orders'}, sink = {job = 'bill'}}";
+        fs::write(sandbox.path("work.toml"), work).unwrap();
+    };
+    let sandbox = Sandbox::new();
+    with_pipeline(&sandbox);
+    let (old, mut new) =
+        (Cluster::start_with(sandbox, 1, &["--work", "work.toml"]), Cluster::start(1));
+    for table in ["orders", "x.t", "y.t", "z.t"] {
+        old.sandbox.wait_for_output(&format!("table create {table} --key id"), "");
+        old.sandbox.expect_exit(0, &format!(r#"table put {table} {{"id":1}}"#));
+    }
+    let bills =
+        |it: &Cluster| it.sandbox.json("jobs ls").to_string().matches(r#""kind":"bill""#).count();
+    old.sandbox.wait_for_output("jobs ls", "bill");
+    old.sandbox.expect_exit(0, &format!("backup {}", new.sandbox.path("file").display()));
+    new.sandbox.wait_for_output("kv ls", "");
+    let mut first = new.at(1, &["restore", "file"]).stderr(Stdio::null()).spawn().unwrap();
+    wait_until("the first table is restored", TIMEOUT, || {
+        request(new.http_port, "GET", "/metrics", "")?.contains("purlin.tables.x").then_some(())
+    });
+    first.kill().unwrap();
+    first.wait().unwrap();
+    // It is refused if the first has ended in time.
+    new.sandbox.run(&["restore", "file"]);
+    with_pipeline(&new.sandbox);
+    new.sandbox
+        .env
+        .push(("PURLIN_WORK__FILE", new.sandbox.path("work.toml").display().to_string()));
+    crate::backup_postgres::restart(&mut new);
+    new.sandbox.wait_for_output(r#"table put orders {"id":22222}"#, "");
+    wait_until("the new row has its job", TIMEOUT, || {
+        new.sandbox.json("jobs ls").to_string().contains(":22222").then_some(())
+    });
+    assert_eq!(bills(&new), 2);
+}
+
+#[test]
+fn a_backup_deletes_no_stream_of_another_history() {
+    let old = Cluster::start(1);
+    old.sandbox.wait_for_output("kv put a 1", "");
+    for scope in ["emptied", "rest"] {
+        for line in ["append cart Added 1", "append cart Added 2", "delete cart"] {
+            old.sandbox.wait_for_output(&format!("eventstore {line} --scope {scope}"), "");
+        }
+    }
+    old.sandbox.expect_exit(0, "eventstore append order Placed 3 --scope rest");
+    for has_high_positions in [false, true] {
+        let new = with_backup_of(&old, "");
+        if has_high_positions {
+            new.sandbox.expect_exit(0, "restore file --only keys");
+        }
+        for scope in ["emptied", "rest"] {
+            new.sandbox
+                .wait_for_output(&format!("eventstore append cart Added 4 --scope {scope}"), "");
+        }
+        let said = new.sandbox.expect_exit(3, "restore file --only events --overwrite");
+        assert_eq!(said.matches("has other events").count(), 2, "{said}");
+        for scope in ["emptied", "rest"] {
+            assert!(
+                new.sandbox
+                    .expect_exit(0, &format!("eventstore export --scope {scope}"))
+                    .contains("Added")
+            );
+        }
+    }
+}

@@ -16,9 +16,9 @@ use crate::{BoxError, Host, WeakHost};
 
 pub(crate) const METHOD: &str = "purlin.restore";
 /// Sends a record, and returns the receiver's, which is at least as new.
-const EXCHANGE: Method<String, String> = Method::new(METHOD);
+pub(super) const EXCHANGE: Method<String, String> = Method::new(METHOD);
 const FILE: &str = "restore";
-const CALL_WITHIN: Duration = Duration::from_secs(3);
+pub(super) const CALL_WITHIN: Duration = Duration::from_secs(3);
 const JOIN_WITHIN: Duration = Duration::from_secs(10);
 /// How soon a neighbour that has started gets the record of an unfinished restore, and of an ended one.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
@@ -120,7 +120,7 @@ impl Host {
     }
 
     #[purlin_macros::compiled_once]
-    async fn merge(&self, other: Record) {
+    pub(super) async fn merge(&self, other: Record) {
         let _saving = self.restoring().0.saving.lock().await;
         let known = self.restoring().0.record.borrow().clone();
         let record = known.clone().merged_with(other);

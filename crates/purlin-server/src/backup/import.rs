@@ -35,7 +35,11 @@ pub(crate) async fn begin(
     let lost = loss::lost(node).await;
     let filled = loss::filled(node, lost.clone(), summary, &selection).await?;
     let record = match (node.host().restoring().unfinished(), id) {
-        (Some(record), Some(id)) if record.id == id && !record.is_paused => record,
+        (Some(record), Some(id))
+            if record.id.split('#').next() == id.split('#').next() && !record.is_paused =>
+        {
+            restoring::Record { id: id.to_owned(), ..record }
+        }
         // Only a restore of everything may replace the record, because that keeps its parts closed.
         (Some(record), Some(_))
             if paused.is_none() && (!request.overwrite || !selection.is_all()) =>

@@ -4,7 +4,8 @@ use axum::http::{StatusCode, Uri};
 use purlin::{
     Node,
     host::{
-        restoring::{Mark, Record},
+        BoxFuture,
+        restoring::{Mark, Record, exempt},
         selection::Selection,
     },
 };
@@ -27,7 +28,7 @@ const PIPELINES: &str = "pipelines";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct RestoreState {
-    /// The `id` with which the restore began.
+    /// The `id` with which the restore last began.
     pub id: String,
     /// The parts that are not complete. Empty for all.
     pub only: Vec<String>,
@@ -146,9 +147,21 @@ fn current(node: &Node, id: Option<&str>) -> Result<Record, Problem> {
         Some(_) => "this restore was abandoned, or another has replaced it",
         None => "no restore is unfinished or paused",
     };
-    record.ok_or_else(|| {
-        Problem::new(StatusCode::CONFLICT, "no_restore", "There is no such restore", detail)
-    })
+    record.ok_or_else(|| no_restore(detail))
+}
+
+fn no_restore(detail: &str) -> Problem {
+    Problem::new(StatusCode::CONFLICT, "no_restore", "There is no such restore", detail)
+}
+
+/// Runs a `request` of a restore, which may use the closed stores, unless another command has taken the restore over.
+pub(crate) async fn fenced<T>(
+    node: &Node,
+    id: Option<&str>,
+    request: BoxFuture<'_, Result<T, Problem>>,
+) -> Result<T, Problem> {
+    let stopped = |why| no_restore(why).with_outcome(Outcome::Unknown, &Advice::GiveUp);
+    node.host().fenced(id, exempt(request)).await.map_err(stopped)?
 }
 
 pub(super) fn unfinished(status: StatusCode, detail: String) -> Problem {

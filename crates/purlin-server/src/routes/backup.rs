@@ -9,7 +9,7 @@ use axum::{
     http::{HeaderMap, header},
     response::{IntoResponse as _, Response},
 };
-use futures_util::StreamExt as _;
+use futures_util::{StreamExt as _, TryFutureExt as _};
 use purlin::host::restoring::exempt;
 use purlin_core::{Advice, Outcome};
 use purlin_route::{
@@ -56,8 +56,8 @@ async fn begin_restore(
     let (selection, id) =
         (state::selection(app.host.node(), &params)?, params.get("id").filter(|it| !it.is_empty()));
     let pauses = params.flag("paused")?.unwrap_or(false);
-    let report =
-        exempt(Box::pin(import::begin(&app.host, &request, selection, id, pauses))).await?;
+    let begun = Box::pin(import::begin(&app.host, &request, selection, id, pauses));
+    let report = state::fenced(app.host.node(), None, begun).await?;
     tracing::info!(contents = %request.summary.counts, request.overwrite, "restoring a backup");
     Ok(Json(report))
 }
@@ -67,7 +67,10 @@ async fn record_restore(
     body: JsonObject,
 ) -> Result<Json<RestoreState>, Problem> {
     let state: RestoreState = body.read("the state that /v1/restore has returned")?;
-    state::update(app.host.node(), state.clone()).await.map(|()| Json(state))
+    let node = app.host.node();
+    state::fenced(node, None, Box::pin(state::update(node, state.clone())))
+        .await
+        .map(|()| Json(state))
 }
 
 async fn end_restore(
@@ -75,7 +78,8 @@ async fn end_restore(
     params: Params,
 ) -> Result<Json<RestoreState>, Problem> {
     let if_paused = params.flag("if_paused")?.unwrap_or(false);
-    state::end(app.host.node(), params.get("id"), if_paused).await.map(Json)
+    let (node, id) = (app.host.node(), params.get("id"));
+    state::fenced(node, None, Box::pin(state::end(node, id, if_paused))).await.map(Json)
 }
 
 async fn restore_records(
@@ -101,7 +105,7 @@ async fn restore_records(
     if records.is_empty() {
         return Err(invalid("the body is empty".to_owned()));
     }
-    let written =
-        exempt(Box::pin(import::write(&app.host, records, gap.unwrap_or(0).into(), replace))).await;
-    written.map(Json).map_err(|problem| problem.with_outcome(Outcome::Unknown, &Advice::Retry))
+    let written = import::write(&app.host, records, gap.unwrap_or(0).into(), replace)
+        .map_err(|problem| problem.with_outcome(Outcome::Unknown, &Advice::Retry));
+    state::fenced(app.host.node(), params.get("id"), Box::pin(written)).await.map(Json)
 }
