@@ -77,7 +77,8 @@ pub(super) fn subscriptions(selection: &Selection, all: &Contents) -> Option<Str
     (selection.has("jobs") && !scopes.is_empty()).then(|| {
         format!(
             "the jobs that triggers and subscriptions have enqueued since the backup are not restored: to return all \
-             subscriptions to their positions at the backup, restore this file with --only {scopes} --overwrite"
+             subscriptions to their positions at the backup, restore this file with --only {scopes} --overwrite, and with \
+             --paused during a pause"
         )
     })
 }

@@ -773,12 +773,17 @@ fn a_backup_deletes_no_stream_of_another_history() {
         }
     }
     old.sandbox.expect_exit(0, "eventstore append order Placed 3 --scope rest");
-    for has_high_positions in [false, true] {
+    for start in ["none", "restored", "removed"] {
         let new = with_backup_of(&old, "");
-        if has_high_positions {
+        if start == "restored" {
             new.sandbox.expect_exit(0, "restore file --only keys");
         }
         for scope in ["emptied", "rest"] {
+            if start == "removed" {
+                for line in ["append probe Tried 1"; 3].into_iter().chain(["delete probe"]) {
+                    new.sandbox.wait_for_output(&format!("eventstore {line} --scope {scope}"), "");
+                }
+            }
             new.sandbox
                 .wait_for_output(&format!("eventstore append cart Added 4 --scope {scope}"), "");
         }
@@ -792,4 +797,34 @@ fn a_backup_deletes_no_stream_of_another_history() {
             );
         }
     }
+}
+
+#[test]
+fn a_scope_that_has_removed_its_first_events_since_the_backup_is_the_same() {
+    let cluster = Cluster::start(1);
+    for line in [
+        "eventstore append cart Added 1",
+        "backup file",
+        "eventstore delete cart",
+        "restore file --overwrite",
+        "backup emptied",
+        "eventstore append order Placed 2",
+    ] {
+        cluster.sandbox.wait_for_output(line, "");
+    }
+    for file in ["file", "emptied"] {
+        cluster.sandbox.expect_exit(0, &format!("restore {file} --overwrite"));
+    }
+}
+
+#[test]
+fn no_version_of_a_sharded_key_returns_after_a_restore() {
+    let cluster = Cluster::start(1);
+    let user = &cluster.sandbox;
+    user.wait_for_output("shards create bank --count 2", "");
+    let put = "kv put balance 1 --store bank";
+    for line in [put, "backup file", put, "restore file --overwrite", put] {
+        user.expect_exit(0, line);
+    }
+    user.expect_exit(1, &format!("{put} --if-version 2"));
 }

@@ -50,8 +50,13 @@ enum Piece {
     Emptied(Vec<Cut>),
     /// The position and id of the oldest event. It comes first, and tells another history from this one. If all events
     /// were removed, it has the head and no id.
-    Origin(u64, String),
+    Origin(u64, String, #[serde(skip)] Option<Removal>),
 }
+
+/// A stream and a version. The same history has the origin, or has removed that stream up to that version.
+///
+/// It follows the piece in its page, where release 0.1.2 ignores it.
+type Removal = (String, u64);
 
 const PREFIX: &str = "events/";
 
@@ -80,7 +85,7 @@ pub fn read_page(page: Page, edit: &Edit, contents: &mut Contents) -> Result<Opt
         Piece::Head(_) | Piece::Emptied(_) | Piece::Origin(..) => {}
     }
     Ok(Some(match edit.new_name.as_deref().and_then(|it| it.strip_prefix(PREFIX)) {
-        Some(name) => Page::new(FORMAT, encode(&(name, piece))),
+        Some(name) => page_of(name, &piece),
         None => page,
     }))
 }
@@ -101,8 +106,20 @@ pub fn check_new_name(name: &str) -> Result<(), String> {
     crate::limits::check_name("scope", name).map_err(|error| error.to_string())
 }
 
+fn page_of(scope: &str, piece: &Piece) -> Page {
+    match piece {
+        Piece::Origin(.., Some(removal)) => Page::new(FORMAT, encode(&(scope, piece, removal))),
+        _ => Page::new(FORMAT, encode(&(scope, piece))),
+    }
+}
+
 fn decode(page: &Page) -> Option<(String, Piece)> {
-    postcard::from_bytes(&page.bytes).ok().filter(|_| page.version == FORMAT)
+    let ((scope, mut piece), rest) =
+        postcard::take_from_bytes(&page.bytes).ok().filter(|_| page.version == FORMAT)?;
+    if let Piece::Origin(.., removal) = &mut piece {
+        *removal = postcard::from_bytes(rest).ok();
+    }
+    Some((scope, piece))
 }
 
 /// The scopes that remain to be read, each with its steps.
@@ -140,7 +157,7 @@ async fn next_page(todo: &mut Todo, source: &Source) -> Result<Option<Page>, Bac
             Ok((next, piece)) => {
                 next.into_iter().rev().for_each(|step| steps.push_front(step));
                 if let Some((scope, piece)) = piece {
-                    return Ok(Some(Page::new(FORMAT, encode(&(scope.name(), piece)))));
+                    return Ok(Some(page_of(scope.name(), &piece)));
                 }
             }
             Err(error) => {
@@ -186,12 +203,7 @@ impl Step {
                     Self::records(&scope, subjects::PREFIX.to_owned()),
                     Self::Skips(scope.clone()),
                 ]);
-                let head = scope.info().await?.head;
-                let origin = match scope.read(Query::all()).limit(1).await?.events.pop() {
-                    Some(oldest) => Some(Piece::Origin(oldest.position, oldest.id().into())),
-                    None => (head > 0).then(|| Piece::Origin(head, String::new())),
-                };
-                (steps, origin.map(|it| (scope, it)))
+                (steps, Box::pin(origin(&scope)).await?.map(|it| (scope, it)))
             }
             Self::Subscription(scope, mut state) => {
                 let records = state.copy(scope.now_ms());
@@ -278,17 +290,14 @@ async fn write(scope: &Scope, piece: Piece, at_us: u64) -> Result<(), EventError
             crate::Consumer::new(scope, name).delete().await?;
             scope.commit(&Commit { checks: Vec::new(), writes }).await.map(drop)
         }
-        Piece::Origin(position, id) => {
-            match scope.read(Query::all()).limit(1).await?.events.pop() {
-                None => delete_unused_keys(scope).await,
-                Some(oldest) if Box::pin(continues(scope, &oldest, (position, &id))).await? => {
-                    Ok(())
-                }
-                Some(_) => Err(EventError::Invalid(format!(
+        Piece::Origin(position, id, removal) => {
+            if !Box::pin(continues(scope, (position, &id), removal)).await? {
+                return Err(EventError::Invalid(format!(
                     "scope {} has other events than the backup: restore it under another name with --as, or into a new cluster",
                     scope.name()
-                ))),
+                )));
             }
+            delete_unused_keys(scope).await
         }
         Piece::Records(writes) if writes.first().is_some_and(|it| it.0 == skips::KEY) => {
             let saved =
@@ -320,16 +329,40 @@ async fn write(scope: &Scope, piece: Piece, at_us: u64) -> Result<(), EventError
     }
 }
 
-/// Whether a scope with the event `oldest` has the origin of a backup, or may have removed it since.
+async fn origin(scope: &Scope) -> Result<Option<Piece>, EventError> {
+    let head = scope.info().await?.head;
+    if let Some(oldest) = scope.read(Query::all()).limit(1).await?.events.pop() {
+        let removal = oldest.stream().map(|it| (it.to_owned(), oldest.stamp.version));
+        return Ok(Some(Piece::Origin(oldest.position, oldest.id().into(), removal)));
+    }
+    let first = scope.streams("", "", 1).await?.pop();
+    let removal = first.map(|it| (it.name, it.version.saturating_sub(it.events)));
+    Ok((head > 0).then(|| Piece::Origin(head, String::new(), removal)))
+}
+
+/// Whether `scope` has the origin of a backup, has removed it since, or has nothing that the backup could damage.
 async fn continues(
     scope: &Scope,
-    oldest: &Event,
     (position, id): (u64, &str),
+    removal: Option<Removal>,
 ) -> Result<bool, EventError> {
-    Ok(match scope.event_at(position).await? {
-        Some(stored) => stored.id() == id,
-        None => oldest.position > position && scope.skips().await?.end_of_lost(position).is_none(),
-    })
+    if let Some(stored) = scope.event_at(position).await? {
+        return Ok(stored.id() == id);
+    }
+    let is_unused =
+        scope.info().await?.head < position || scope.streams("", "", 1).await?.is_empty();
+    match scope.read(Query::all()).limit(1).await?.events.pop() {
+        None if is_unused => return Ok(true),
+        Some(oldest) if oldest.position < position => return Ok(false),
+        _ => {}
+    }
+    if let Some((stream, version)) = removal {
+        let info = scope.stream(&stream).await?.unwrap_or_default();
+        if info.version.saturating_sub(info.events) < version {
+            return Ok(false);
+        }
+    }
+    Ok(scope.skips().await?.end_of_lost(position).is_none())
 }
 
 /// Deletes the keys of the subjects while the scope has no event. A refused append leaves such a key, which would

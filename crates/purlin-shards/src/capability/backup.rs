@@ -226,7 +226,8 @@ impl Export {
     }
 }
 
-async fn restore(inner: &Arc<Inner>, piece: Piece) -> Result<(), ShardError> {
+/// `is_merged` says that the cluster had sharded keys before the restore.
+async fn restore(inner: &Arc<Inner>, piece: Piece, is_merged: bool) -> Result<(), ShardError> {
     match piece {
         Piece::Store(name, has_tables, count, replicas) => {
             let id = StoreId::checked(if has_tables { Kind::Tables } else { Kind::Keys }, &name)?;
@@ -246,7 +247,7 @@ async fn restore(inner: &Arc<Inner>, piece: Piece) -> Result<(), ShardError> {
             });
             wanted.await.map(drop)
         }
-        Piece::Keys(name, keys) => {
+        Piece::Keys(name, mut keys) => {
             let id = StoreId::checked(Kind::Keys, &name)?;
             let layout =
                 inner.directory().table.layouts.get(&id).cloned().ok_or_else(|| id.not_found())?;
@@ -255,6 +256,12 @@ async fn restore(inner: &Arc<Inner>, piece: Piece) -> Result<(), ShardError> {
             let now = inner.rpc.clock().wall();
             let revision = now.counter_after_gap(keys.revision, REVISION_GAP);
             let token = now.counter_after_gap(keys.token, TOKEN_GAP);
+            // A client may hold a later version of a key, and must not find it again.
+            for entry in
+                keys.entries.iter_mut().filter_map(|it| it.1.as_mut().filter(|_| is_merged))
+            {
+                entry.version = now.counter_after_gap(entry.version, REVISION_GAP);
+            }
             let state =
                 Import { step: None, revision, token, entries: keys.entries, leases: Vec::new() };
             let to_all = state.entries.is_empty();
@@ -288,10 +295,11 @@ impl BackupPart for Shards {
         })))
     }
 
-    fn restore<'a>(&'a self, _: &'a Host, page: Page) -> BoxFuture<'a, Result<(), BackupError>> {
+    fn restore<'a>(&'a self, host: &'a Host, page: Page) -> BoxFuture<'a, Result<(), BackupError>> {
         Box::pin(async move {
             let piece = decode(&page).ok_or_else(|| BackupError::unreadable(&page))?;
-            restore(self.inner().map_err(convert)?, piece).await.map_err(convert)
+            let is_merged = host.restoring().is_merged("shards");
+            restore(self.inner().map_err(convert)?, piece, is_merged).await.map_err(convert)
         })
     }
 }
