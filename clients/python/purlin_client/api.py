@@ -202,7 +202,7 @@ class Backup(Group):
 
         POST /v1/restore
 
-        :param id: Records the restore under this id, which closes its parts. The same id continues it; default: no record
+        :param id: Records the restore under this id, which closes its parts. The same id continues it. One that differs only after a `#` takes it over; default: no record
         :param only: The parts that are restored, with commas between them; default: all
         :param skip: The parts that are not restored
         :param paused: Lets this restore follow a paused one, whose background work then keeps waiting
@@ -245,17 +245,18 @@ class Backup(Group):
         request = Request("PUT", "/v1/restore/state", json=body)
         return self._client.send(request).json()
 
-    def restore_records(self, body: bytes | str, *, sequence_gap: int | None = None, replace: str | None = None) -> models.RestoreReport:
+    def restore_records(self, body: bytes | str, *, id: str | int | None = None, sequence_gap: int | None = None, replace: str | None = None) -> models.RestoreReport:
         """Writes a batch of backup records, replacing values of the same name. Call `/v1/restore` first.
         Safe to repeat on the same node.
 
         POST /v1/restore/records
 
         :param body: Whole frames of a backup, without the first
+        :param id: Writes only while the restore with this id is unfinished
         :param sequence_gap: How many numbers each sequence skips; default 0
         :param replace: `all`: each set and map of the batch loses the entries that the batch does not have. `all_but_first`: the same, for a batch that begins in the middle of a set or map. Default: entries are only added
         """
-        request = Request("POST", "/v1/restore/records", query={"sequence_gap": sequence_gap, "replace": replace}, data=body)
+        request = Request("POST", "/v1/restore/records", query={"id": id, "sequence_gap": sequence_gap, "replace": replace}, data=body)
         return self._client.send(request).json()
 
 

@@ -3311,7 +3311,7 @@ class RestoreState(TypedDict):
     """An unfinished restore. Until it ends, its parts refuse clients and their background work waits."""
     #: Whether the background work of all restored parts waits, even of the complete ones.
     holds_work: bool
-    #: The `id` with which the restore began.
+    #: The `id` with which the restore last began.
     id: str
     #: Whether the parts are complete and serve clients, and only their background work waits.
     is_paused: bool

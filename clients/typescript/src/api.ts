@@ -94,7 +94,7 @@ export class Backup extends Group {
    * `POST /v1/restore`
    */
   async beginRestore(body: models.RestoreRequest, options: {
-    /** Records the restore under this id, which closes its parts. The same id continues it; default: no record */
+    /** Records the restore under this id, which closes its parts. The same id continues it. One that differs only after a `#` takes it over; default: no record */
     id?: string | models.Int64;
     /** The parts that are restored, with commas between them; default: all */
     only?: string;
@@ -158,12 +158,14 @@ export class Backup extends Group {
    * @param body Whole frames of a backup, without the first
    */
   async restoreRecords(body: Uint8Array | string, options: {
+    /** Writes only while the restore with this id is unfinished */
+    id?: string | models.Int64;
     /** How many numbers each sequence skips; default 0 */
     sequence_gap?: number;
     /** `all`: each set and map of the batch loses the entries that the batch does not have. `all_but_first`: the same, for a batch that begins in the middle of a set or map. Default: entries are only added */
     replace?: string;
   } = {}): Promise<models.RestoreReport> {
-    return (await this.client.send({ method: "POST", path: `/v1/restore/records`, query: { sequence_gap: options.sequence_gap, replace: options.replace }, data: body })).json();
+    return (await this.client.send({ method: "POST", path: `/v1/restore/records`, query: { id: options.id, sequence_gap: options.sequence_gap, replace: options.replace }, data: body })).json();
   }
 }
 

@@ -3426,7 +3426,7 @@ export interface RestoreRequest {
 export interface RestoreState {
   /** Whether the background work of all restored parts waits, even of the complete ones. */
   holds_work: boolean;
-  /** The `id` with which the restore began. */
+  /** The `id` with which the restore last began. */
   id: string;
   /** Whether the parts are complete and serve clients, and only their background work waits. */
   is_paused: boolean;
