@@ -62,7 +62,7 @@ pub struct Record {
     pub is_paused: bool,
     /// The parts whose background work waits even when they are complete, if the restore has `--paused`.
     pub held: Option<Selection>,
-    /// The node that may have restored counters which the other members lack. They would double if another
+    /// The node that may have restored CRDTs which the other members lack. They would double if another
     /// node restored them too.
     pub importer: Option<String>,
     /// When the restore began, as a Unix time in microseconds.

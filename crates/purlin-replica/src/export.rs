@@ -144,15 +144,6 @@ impl ExportedEntry {
         }) && !self.items.is_empty()
     }
 
-    /// Whether the imports of two nodes would add up.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn has_counter(&self) -> bool {
-        self.items.iter().any(|item| {
-            matches!(item, Item::Counter(_) | Item::GrowCounter(_) | Item::ResettableCounter(_))
-        })
-    }
-
     fn is_expired(&self, now: WallTime) -> bool {
         self.items.iter().any(|item| matches!(item, Item::Register(_, Some(at)) if *at <= now))
     }

@@ -828,3 +828,27 @@ fn no_version_of_a_sharded_key_returns_after_a_restore() {
     }
     user.expect_exit(1, &format!("{put} --if-version 2"));
 }
+
+#[test]
+fn a_set_is_not_restored_again_while_the_node_that_may_have_it_is_down() {
+    let (old, mut new) = (Cluster::start(1), Cluster::start(3));
+    old.sandbox.wait_for_output("set add colours red", "");
+    old.sandbox.expect_exit(0, &format!("backup {}", new.sandbox.path("file").display()));
+    new.sandbox.wait_for_output("--node n1 kv ls", "");
+    let restore = format!("--node {} restore file --only crdts --overwrite", new.url(1));
+    new.sandbox.wait_for_output(&format!("{restore} --paused"), "");
+    let record = new.dir().join("n1/data/restore");
+    for node in [1, 3] {
+        let pid = new.pid(node);
+        new.signal(node, Signal::SIGKILL);
+        wait_until("the node has ended", TIMEOUT, || has_exited(pid).then_some(()));
+    }
+    // Makes it the record of a restore whose node has died during an import.
+    let text = fs::read_to_string(&record).unwrap().replace("paused yes", "importer n3");
+    fs::write(record, text).unwrap();
+    new.start_node(1);
+    new.sandbox.wait_for_output(&format!("--node {} members", new.url(1)), "down");
+    wait_for_refusal(&new, &restore, "could double");
+    new.start_node(3);
+    new.sandbox.wait_for_output(&restore, "1 CRDT");
+}

@@ -34,7 +34,7 @@ pub(crate) enum Replace {
     AllButFirst,
 }
 
-/// Restores a batch of CRDTs. An import replaces only the counts that its node has received, so the record of the
+/// Restores a batch of CRDTs. An import replaces only the writes that its node has received, so the record of the
 /// restore names the node until the other members have them.
 pub(super) async fn write(
     node: &Node,
@@ -43,8 +43,7 @@ pub(super) async fn write(
     report: &mut RestoreReport,
 ) -> Result<(), Problem> {
     let (set, me, restoring) = (node.crdt(), &node.id().name, node.host().restoring());
-    let counter = entries.iter().find(|it| it.has_counter());
-    let Some((counter, record)) = counter.zip(restoring.unfinished()) else {
+    let Some((first, record)) = entries.first().zip(restoring.unfinished()) else {
         return import(ReplicaSet::import, node, set, entries, replace, report).await;
     };
     let is_down = |name: &NodeName| {
@@ -55,9 +54,9 @@ pub(super) async fn write(
     };
     if let Some(other) = record.importer.as_ref().and_then(|it| it.parse().ok()).filter(is_down) {
         let why = format!(
-            "{other} is down and may have restored them, so counters could double: start {other}, or run `purlin forget {other}` and wipe its disk"
+            "{other} is down and may have restored them, so counters and texts could double: start {other}, or run `purlin forget {other}` and wipe its disk"
         );
-        report.failed.insert(format!("value {} and its batch", counter.key.escape_ascii()), why);
+        report.failed.insert(format!("value {} and its batch", first.key.escape_ascii()), why);
         return Ok(());
     }
     wait_for_replicas(node).await?;
