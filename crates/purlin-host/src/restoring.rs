@@ -3,11 +3,11 @@
 //! The record cannot be in a Raft group, because a cluster may have none. Each node keeps it in a file, and
 //! `spread` sends it to the others.
 
-#[cfg(feature = "cluster")]
-mod fence;
 mod marks;
 #[cfg(feature = "cluster")]
 mod spread;
+#[cfg(feature = "cluster")]
+mod takeover;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -46,7 +46,8 @@ pub fn exempt_now<T>(work: impl FnOnce() -> T) -> T {
 pub struct Record {
     /// Grows with each change. Nodes keep the record with the greatest.
     pub version: u64,
-    /// Identifies the backup and the options of its restore, and after a `#` the latest command. Empty once the restore has ended.
+    /// Identifies the backup and the options of its restore. A suffix after `#` identifies the command that runs it.
+    /// Empty once the restore has ended.
     pub id: String,
     /// Names the backup for an operator.
     pub description: String,
@@ -171,9 +172,9 @@ struct Inner {
     /// Held while the file is written.
     #[cfg(feature = "cluster")]
     saving: tokio::sync::Mutex<()>,
-    /// When a request of a restore last ran with a current record.
+    /// When this node last polled a request of a restore. After a long gap, its record may be stale.
     #[cfg(feature = "cluster")]
-    fenced_at: parking_lot::Mutex<Option<tokio::time::Instant>>,
+    request_polled_at: parking_lot::Mutex<Option<tokio::time::Instant>>,
 }
 
 impl Default for Inner {
@@ -185,7 +186,7 @@ impl Default for Inner {
             #[cfg(feature = "cluster")]
             saving: tokio::sync::Mutex::default(),
             #[cfg(feature = "cluster")]
-            fenced_at: parking_lot::Mutex::default(),
+            request_polled_at: parking_lot::Mutex::default(),
         }
     }
 }

@@ -217,15 +217,18 @@ impl Plan {
     }
 
     /// Identifies the backup and the selected parts, so that the same command continues an interrupted restore.
-    /// The end differs, so that the nodes refuse the earlier command if that wakes up.
+    /// The suffix after `#` is random, so that the nodes refuse the requests of an earlier command that was frozen.
     fn id(&self) -> String {
         let BackupSummary { cluster, node, taken_at_ms, revision, .. } = &self.backup.summary;
         let names = format!(
             "{cluster} {node} {taken_at_ms} {revision} {:?} {}",
             self.edit.selection.only, self.targets
         );
-        let command = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), ());
-        format!("{:016x}#{command:016x}", Fnv1a::hash(names.as_bytes()))
+        format!(
+            "{:016x}#{}",
+            Fnv1a::hash(names.as_bytes()),
+            purlin_command::files::random_hex::<8>()
+        )
     }
 
     async fn begin(&self, node: &Client, args: &RestoreArgs) -> Result<RestoreReport, Failure> {

@@ -79,49 +79,6 @@ fn a_conflicting_program_makes_the_restore_incomplete() {
 }
 
 #[test]
-fn overwrite_removes_the_entries_that_were_added_after_the_backup() {
-    let cluster = Cluster::start(1);
-    let user = &cluster.sandbox;
-    user.wait_for_output("kv ls", "");
-    for command in [
-        "set add admins ada",
-        "map put prices lamp 10",
-        "backup monday",
-        "set add admins eve",
-        "map put prices desk 0",
-        "set add admins2 bob",
-        "restore monday --overwrite",
-    ] {
-        user.expect_exit(0, command);
-    }
-    for (read, kept, removed) in
-        [("set ls admins", "ada", "eve"), ("map ls prices", "lamp", "desk")]
-    {
-        let listed = user.expect_exit(0, read);
-        assert!(listed.contains(kept) && !listed.contains(removed), "{listed}");
-    }
-    assert!(user.expect_exit(0, "set ls admins2").contains("bob"));
-}
-
-#[test]
-fn overwrite_names_a_set_that_it_keeps_because_it_was_empty_at_the_backup() {
-    let cluster = Cluster::start(1);
-    let user = &cluster.sandbox;
-    user.wait_for_output("kv ls", "");
-    for command in [
-        "set add tags red",
-        "set add admins ada",
-        "set remove admins ada",
-        "backup monday",
-        "set add admins eve",
-    ] {
-        user.expect_exit(0, command);
-    }
-    let (code, _, said) = code_and_output(&user.run(&["restore", "monday", "--overwrite"]));
-    assert!(code == Some(0) && said.contains(r#"at the backup (1): ["admins"]"#), "{said}");
-}
-
-#[test]
 fn the_jobs_of_a_stored_backup_are_restored() {
     let cluster = Cluster::start(1);
     let user = &cluster.sandbox;
@@ -186,7 +143,7 @@ fn a_restored_store_knows_its_history_its_unique_keys_and_its_recent_requests() 
 }
 
 /// Starts a node with a key, a job, two scopes of two events, and two tables of two rows.
-fn with_data() -> Cluster {
+pub(crate) fn with_data() -> Cluster {
     let cluster = Cluster::start(1);
     let user = &cluster.sandbox;
     user.wait_for_output("kv ls", "");
@@ -204,7 +161,7 @@ fn with_data() -> Cluster {
 }
 
 /// Starts an empty node that has the backup of `old` as `file`.
-fn with_backup_of(old: &Cluster, options: &str) -> Cluster {
+pub(crate) fn with_backup_of(old: &Cluster, options: &str) -> Cluster {
     old.sandbox.expect_exit(0, format!("backup file {options}").trim());
     let new = Cluster::start(1);
     fs::copy(old.sandbox.path("file"), new.sandbox.path("file")).unwrap();
@@ -410,44 +367,6 @@ fn a_store_that_the_backup_lacks_repeats_no_number_of_the_original() {
     assert!(id > 1 << 50, "{id}");
 }
 
-/// Returns a cluster whose restore has failed for a table that had data, with the command that repeats it.
-fn with_failed_table(options: &str) -> (Cluster, String) {
-    let (cluster, restore) = (Cluster::start(1), format!("restore file --overwrite{options}"));
-    let user = &cluster.sandbox;
-    user.wait_for_output("kv put plan gold", "");
-    for line in [
-        "table create users --key id --unique email",
-        r#"table put users {"id":1,"email":"a"}"#,
-        "backup file",
-        "table delete users 1",
-        r#"table put users {"id":2,"email":"a"}"#,
-    ] {
-        user.expect_exit(0, line);
-    }
-    assert!(user.expect_exit(3, &restore).contains("it lacks tables/users"));
-    (cluster, restore)
-}
-
-#[test]
-fn the_repeat_of_a_failed_overwrite_keeps_later_writes_to_the_other_parts() {
-    for options in ["", " --paused"] {
-        let (cluster, restore) = with_failed_table(options);
-        for line in ["kv put plan platinum", "table delete users 2", &restore, "table get users 1"]
-        {
-            cluster.sandbox.expect_exit(0, line);
-        }
-        assert_eq!(cluster.sandbox.expect_exit(0, "kv get plan"), "platinum");
-    }
-}
-
-#[test]
-fn an_abandoned_restore_stays_paused() {
-    let (cluster, _) = with_failed_table(" --paused");
-    assert!(cluster.sandbox.expect_exit(0, "restore --abandon").contains("stays paused"));
-    assert!(cluster.sandbox.expect_exit(1, "restore --abandon").contains("--resume"));
-    cluster.sandbox.expect_exit(0, "restore --resume");
-}
-
 #[test]
 fn a_skipped_store_is_not_created_and_an_empty_one_is_no_data() {
     let old = Cluster::start(1);
@@ -496,97 +415,6 @@ fn the_backup_of_another_cluster_keeps_the_file_that_it_replaces() {
 }
 
 #[test]
-fn overwrite_keeps_the_jobs_that_have_moved_to_the_history() {
-    let sandbox = with_small_memory();
-    fs::write(sandbox.path("work.toml"), "[jobs.other]\ncommand = [\"true\"]\n").unwrap();
-    let cluster = Cluster::start_with(sandbox, 1, &["--work", "work.toml"]);
-    let user = &cluster.sandbox;
-    user.wait_for_output("jobs queues pause default", "");
-    for line in ["jobs enqueue other", "backup file", "jobs queues resume default"] {
-        user.expect_exit(0, line);
-    }
-    wait_until("a job has moved to the history", TIMEOUT, || {
-        user.expect_exit(0, "jobs enqueue other --wait");
-        let metrics = request(cluster.http_port, "GET", "/metrics", "")?;
-        let moved = metrics.lines().find_map(|it| it.strip_prefix("purlin_work_moved_total "))?;
-        (moved != "0").then_some(())
-    });
-    assert_eq!(user.json("restore file --overwrite")["merged"], serde_json::json!({}));
-    assert!(user.expect_exit(0, "jobs show 1").contains("other: completed"));
-}
-
-#[test]
-fn overwrite_refuses_a_history_whose_id_another_job_has() {
-    let new = with_backup_of(&with_history("charge"), "");
-    new.sandbox.expect_exit(0, "jobs enqueue charge");
-    let said = new.sandbox.expect_exit(3, "restore file --overwrite");
-    assert!(said.contains("jobs/history: a different job has id 1"), "{said}");
-}
-
-#[test]
-fn overwrite_brings_back_no_job_whose_unique_key_is_taken() {
-    let cluster = Cluster::start(1);
-    let (user, enqueue) = (&cluster.sandbox, "jobs enqueue mail --unique ada");
-    user.wait_for_output(enqueue, "");
-    for line in ["backup file", "jobs cancel 1", "jobs delete 1", enqueue] {
-        user.expect_exit(0, line);
-    }
-    assert!(user.expect_exit(3, "restore file --overwrite").contains("job 2 has its unique key"));
-    user.expect_exit(1, "jobs show 1");
-    for line in ["jobs cancel 2", "restore file --overwrite", "jobs show 1"] {
-        user.expect_exit(0, line);
-    }
-}
-
-#[test]
-fn overwrite_names_the_jobs_that_have_ended_only_in_the_backup() {
-    let old = with_data();
-    let new = with_backup_of(&old, "");
-    new.sandbox.expect_exit(0, "restore file");
-    old.sandbox.expect_exit(0, "jobs cancel 1");
-    old.sandbox.expect_exit(0, &format!("backup {}", new.sandbox.path("later").display()));
-    let merged = new.sandbox.json("restore later --only jobs --overwrite")["merged"].to_string();
-    assert!(merged.contains("1 of its jobs have ended in the backup"), "{merged}");
-}
-
-#[test]
-fn jobs_do_not_move_back_to_a_store_that_has_their_earlier_state() {
-    let mut cluster = Cluster::start(1);
-    cluster.sandbox.wait_for_output("jobs enqueue mail", "");
-    wait_until("the cluster has founded its history", TIMEOUT, || {
-        cluster.sandbox.json("backup file")["summary"].get("history").map(drop)
-    });
-    let move_to = |cluster: &mut Cluster, store: &str| {
-        fs::remove_file(cluster.dir().join("n1/data/work_store")).unwrap();
-        cluster.sandbox.env = vec![("PURLIN_WORK__STORE", store.to_owned())];
-        crate::backup_postgres::restart(cluster);
-        cluster.sandbox.wait_for_output("jobs ls", "");
-    };
-    let restore = "restore file --only jobs --overwrite";
-    move_to(&mut cluster, "embedded");
-    for line in [restore, "jobs cancel 1", "backup file --only jobs"] {
-        cluster.sandbox.expect_exit(0, line);
-    }
-    move_to(&mut cluster, "replicated");
-    assert!(cluster.sandbox.expect_exit(1, restore).contains("stale_jobs"));
-    for line in ["jobs cancel 1", "jobs delete 1", restore] {
-        cluster.sandbox.expect_exit(0, line);
-    }
-}
-
-#[test]
-fn a_restore_does_not_drop_the_request_keys_while_a_voter_is_down() {
-    let mut cluster = Cluster::start(3);
-    cluster.sandbox.wait_for_output("--node n1 jobs enqueue mail --idempotency-key k", "");
-    cluster.sandbox.expect_exit(0, "--node n1 backup file --only jobs");
-    cluster.signal(3, Signal::SIGKILL);
-    let restore = "--node n1 restore file --overwrite";
-    wait_for_refusal(&cluster, restore, "keys of recent requests");
-    cluster.start_node(3);
-    cluster.sandbox.wait_for_output(restore, "1 job");
-}
-
-#[test]
 fn a_backup_keeps_the_file_that_it_replaces_if_that_had_more_parts_or_was_encrypted() {
     let cluster = with_data();
     fs::write(cluster.sandbox.path("pass"), "secret").unwrap();
@@ -605,53 +433,6 @@ fn a_backup_keeps_the_file_that_it_replaces_if_that_had_more_parts_or_was_encryp
     let first = fs::read(cluster.sandbox.path("file.earlier-encrypted")).unwrap();
     assert_eq!([" --passphrase-file pass", ""].map(keeps), [false, true]);
     assert_eq!(fs::read(cluster.sandbox.path("file.earlier-encrypted")).unwrap(), first);
-}
-
-#[test]
-fn a_restore_does_not_drop_the_options_of_kinds_while_a_voter_is_down() {
-    let sandbox = Sandbox::new();
-    fs::write(sandbox.path("work.toml"), "jobs.mail = {command = ['true'], queue = 'post'}")
-        .unwrap();
-    let (old, mut new) =
-        (Cluster::start_with(sandbox, 1, &["--work", "work.toml"]), Cluster::start(3));
-    old.sandbox.wait_for_output("jobs kinds", "mail");
-    old.sandbox.expect_exit(0, "jobs enqueue mail --after 1h");
-    old.sandbox
-        .expect_exit(0, &format!("backup {} --only jobs", new.sandbox.path("file").display()));
-    new.sandbox.wait_for_output("--node n1 jobs queues pause post --create", "");
-    // A first restore from another cluster needs all voters of `main`.
-    old.sandbox.expect_exit(0, "kv put a 1");
-    old.sandbox
-        .expect_exit(0, &format!("backup {} --only keys", new.sandbox.path("keys").display()));
-    new.sandbox.expect_exit(0, "--node n1 restore keys");
-    new.signal(3, Signal::SIGKILL);
-    let restore = "--node n1 restore file";
-    wait_for_refusal(&new, restore, "are not restored: every member");
-    new.start_node(3);
-    new.sandbox.wait_for_output(restore, "1 job");
-    assert!(new.sandbox.expect_exit(0, "--node n1 jobs show 1").contains("post"));
-}
-
-/// Repeats `line`, which must not succeed, until its error has `expected`.
-fn wait_for_refusal(cluster: &Cluster, line: &str, expected: &str) {
-    wait_until(expected, TIMEOUT, || {
-        let (code, _, said) =
-            code_and_output(&cluster.sandbox.run(&Vec::from_iter(line.split(' '))));
-        assert_ne!(code, Some(0), "{said}");
-        said.contains(expected).then_some(())
-    });
-}
-
-#[test]
-fn overwrite_adds_to_the_history_of_a_flag() {
-    let cluster = Cluster::start(1);
-    let user = &cluster.sandbox;
-    user.wait_for_output(r#"flag set cart {"otherwise":{"basis_points":2500}} --why launch"#, "");
-    for line in ["backup file", "flag kill cart --why incident", "restore file --overwrite"] {
-        user.expect_exit(0, line);
-    }
-    let audit = user.expect_exit(0, "flag audit cart");
-    assert!(["launch", "incident", "restored"].iter().all(|it| audit.contains(it)), "{audit}");
 }
 
 #[test]
@@ -695,160 +476,4 @@ fn a_lower_limit_moves_the_restored_ended_jobs_to_the_history() {
         new.sandbox.expect_exit(0, "jobs ls --kind mail --limit 300").matches("mail").count(),
         200
     );
-}
-
-#[test]
-fn a_frozen_restore_writes_nothing_after_its_repetition() {
-    let (old, new) = (Cluster::start(1), Cluster::start(3));
-    old.sandbox.wait_for_output("kv put plan gold", "");
-    for line in ["table create users --key id", r#"table put users {"id":1,"plan":"gold"}"#] {
-        old.sandbox.expect_exit(0, line);
-    }
-    let (user, restore) = (&new.sandbox, "restore file --overwrite");
-    old.sandbox.expect_exit(0, &format!("backup {}", user.path("file").display()));
-    user.wait_for_output("--node n3 kv ls", "");
-    let first = new.at(3, &Vec::from_iter(restore.split(' '))).stderr(Stdio::null()).spawn();
-    wait_until("the restore has begun", TIMEOUT, || {
-        let record = fs::read_to_string(new.dir().join("n1/data/restore")).ok()?;
-        (!record.contains("version 0\n")).then_some(())
-    });
-    new.signal(3, Signal::SIGSTOP);
-    for line in [restore, "kv put plan iron", r#"table put users {"id":1,"plan":"iron"}"#] {
-        user.wait_for_output(&format!("--node {} {line}", new.url(1)), "");
-    }
-    new.signal(3, Signal::SIGCONT);
-    first.unwrap().wait().unwrap();
-    for line in ["kv get plan", "table get users 1"] {
-        user.wait_for_output(&format!("--node n1 {line}"), "");
-        assert!(user.expect_exit(0, &format!("--node n1 {line}")).contains("iron"), "{line}");
-    }
-}
-
-#[test]
-fn a_table_source_passes_over_the_rows_of_a_repeated_restore() {
-    let with_pipeline = |sandbox: &Sandbox| {
-        let work = "pipelines.bills = {source = {table = 'orders'}, sink = {job = 'bill'}}";
-        fs::write(sandbox.path("work.toml"), work).unwrap();
-    };
-    let sandbox = Sandbox::new();
-    with_pipeline(&sandbox);
-    let (old, mut new) =
-        (Cluster::start_with(sandbox, 1, &["--work", "work.toml"]), Cluster::start(1));
-    for table in ["orders", "x.t", "y.t", "z.t"] {
-        old.sandbox.wait_for_output(&format!("table create {table} --key id"), "");
-        old.sandbox.expect_exit(0, &format!(r#"table put {table} {{"id":1}}"#));
-    }
-    let bills =
-        |it: &Cluster| it.sandbox.json("jobs ls").to_string().matches(r#""kind":"bill""#).count();
-    old.sandbox.wait_for_output("jobs ls", "bill");
-    old.sandbox.expect_exit(0, &format!("backup {}", new.sandbox.path("file").display()));
-    new.sandbox.wait_for_output("kv ls", "");
-    let mut first = new.at(1, &["restore", "file"]).stderr(Stdio::null()).spawn().unwrap();
-    wait_until("the first table is restored", TIMEOUT, || {
-        request(new.http_port, "GET", "/metrics", "")?.contains("purlin.tables.x").then_some(())
-    });
-    first.kill().unwrap();
-    first.wait().unwrap();
-    // It is refused if the first has ended in time.
-    new.sandbox.run(&["restore", "file"]);
-    with_pipeline(&new.sandbox);
-    new.sandbox
-        .env
-        .push(("PURLIN_WORK__FILE", new.sandbox.path("work.toml").display().to_string()));
-    crate::backup_postgres::restart(&mut new);
-    new.sandbox.wait_for_output(r#"table put orders {"id":22222}"#, "");
-    wait_until("the new row has its job", TIMEOUT, || {
-        new.sandbox.json("jobs ls").to_string().contains(":22222").then_some(())
-    });
-    assert_eq!(bills(&new), 2);
-}
-
-#[test]
-fn a_backup_deletes_no_stream_of_another_history() {
-    let old = Cluster::start(1);
-    old.sandbox.wait_for_output("kv put a 1", "");
-    for scope in ["emptied", "rest"] {
-        for line in ["append cart Added 1", "append cart Added 2", "delete cart"] {
-            old.sandbox.wait_for_output(&format!("eventstore {line} --scope {scope}"), "");
-        }
-    }
-    old.sandbox.expect_exit(0, "eventstore append order Placed 3 --scope rest");
-    for start in ["none", "restored", "removed"] {
-        let new = with_backup_of(&old, "");
-        if start == "restored" {
-            new.sandbox.expect_exit(0, "restore file --only keys");
-        }
-        for scope in ["emptied", "rest"] {
-            if start == "removed" {
-                for line in ["append probe Tried 1"; 3].into_iter().chain(["delete probe"]) {
-                    new.sandbox.wait_for_output(&format!("eventstore {line} --scope {scope}"), "");
-                }
-            }
-            new.sandbox
-                .wait_for_output(&format!("eventstore append cart Added 4 --scope {scope}"), "");
-        }
-        let said = new.sandbox.expect_exit(3, "restore file --only events --overwrite");
-        assert_eq!(said.matches("has other events").count(), 2, "{said}");
-        for scope in ["emptied", "rest"] {
-            assert!(
-                new.sandbox
-                    .expect_exit(0, &format!("eventstore export --scope {scope}"))
-                    .contains("Added")
-            );
-        }
-    }
-}
-
-#[test]
-fn a_scope_that_has_removed_its_first_events_since_the_backup_is_the_same() {
-    let cluster = Cluster::start(1);
-    for line in [
-        "eventstore append cart Added 1",
-        "backup file",
-        "eventstore delete cart",
-        "restore file --overwrite",
-        "backup emptied",
-        "eventstore append order Placed 2",
-    ] {
-        cluster.sandbox.wait_for_output(line, "");
-    }
-    for file in ["file", "emptied"] {
-        cluster.sandbox.expect_exit(0, &format!("restore {file} --overwrite"));
-    }
-}
-
-#[test]
-fn no_version_of_a_sharded_key_returns_after_a_restore() {
-    let cluster = Cluster::start(1);
-    let user = &cluster.sandbox;
-    user.wait_for_output("shards create bank --count 2", "");
-    let put = "kv put balance 1 --store bank";
-    for line in [put, "backup file", put, "restore file --overwrite", put] {
-        user.expect_exit(0, line);
-    }
-    user.expect_exit(1, &format!("{put} --if-version 2"));
-}
-
-#[test]
-fn a_set_is_not_restored_again_while_the_node_that_may_have_it_is_down() {
-    let (old, mut new) = (Cluster::start(1), Cluster::start(3));
-    old.sandbox.wait_for_output("set add colours red", "");
-    old.sandbox.expect_exit(0, &format!("backup {}", new.sandbox.path("file").display()));
-    new.sandbox.wait_for_output("--node n1 kv ls", "");
-    let restore = format!("--node {} restore file --only crdts --overwrite", new.url(1));
-    new.sandbox.wait_for_output(&format!("{restore} --paused"), "");
-    let record = new.dir().join("n1/data/restore");
-    for node in [1, 3] {
-        let pid = new.pid(node);
-        new.signal(node, Signal::SIGKILL);
-        wait_until("the node has ended", TIMEOUT, || has_exited(pid).then_some(()));
-    }
-    // Makes it the record of a restore whose node has died during an import.
-    let text = fs::read_to_string(&record).unwrap().replace("paused yes", "importer n3");
-    fs::write(record, text).unwrap();
-    new.start_node(1);
-    new.sandbox.wait_for_output(&format!("--node {} members", new.url(1)), "down");
-    wait_for_refusal(&new, &restore, "could double");
-    new.start_node(3);
-    new.sandbox.wait_for_output(&restore, "1 CRDT");
 }

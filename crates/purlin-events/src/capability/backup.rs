@@ -50,13 +50,14 @@ enum Piece {
     Emptied(Vec<Cut>),
     /// The position and id of the oldest event. It comes first, and tells another history from this one. If all events
     /// were removed, it has the head and no id.
-    Origin(u64, String, #[serde(skip)] Option<Removal>),
+    Origin(u64, String, #[serde(skip)] Option<FirstStream>),
 }
 
-/// A stream and a version. The same history has the origin, or has removed that stream up to that version.
+/// A stream and a version. A scope of the same history that lacks the oldest event of a backup has removed this stream up
+/// to this version.
 ///
 /// It follows the piece in its page, where release 0.1.2 ignores it.
-type Removal = (String, u64);
+type FirstStream = (String, u64);
 
 const PREFIX: &str = "events/";
 
@@ -108,7 +109,9 @@ pub fn check_new_name(name: &str) -> Result<(), String> {
 
 fn page_of(scope: &str, piece: &Piece) -> Page {
     match piece {
-        Piece::Origin(.., Some(removal)) => Page::new(FORMAT, encode(&(scope, piece, removal))),
+        Piece::Origin(.., Some(first_stream)) => {
+            Page::new(FORMAT, encode(&(scope, piece, first_stream)))
+        }
         _ => Page::new(FORMAT, encode(&(scope, piece))),
     }
 }
@@ -116,8 +119,8 @@ fn page_of(scope: &str, piece: &Piece) -> Page {
 fn decode(page: &Page) -> Option<(String, Piece)> {
     let ((scope, mut piece), rest) =
         postcard::take_from_bytes(&page.bytes).ok().filter(|_| page.version == FORMAT)?;
-    if let Piece::Origin(.., removal) = &mut piece {
-        *removal = postcard::from_bytes(rest).ok();
+    if let Piece::Origin(.., first_stream) = &mut piece {
+        *first_stream = postcard::from_bytes(rest).ok();
     }
     Some((scope, piece))
 }
@@ -290,8 +293,8 @@ async fn write(scope: &Scope, piece: Piece, at_us: u64) -> Result<(), EventError
             crate::Consumer::new(scope, name).delete().await?;
             scope.commit(&Commit { checks: Vec::new(), writes }).await.map(drop)
         }
-        Piece::Origin(position, id, removal) => {
-            if !Box::pin(continues(scope, (position, &id), removal)).await? {
+        Piece::Origin(position, id, first_stream) => {
+            if !Box::pin(has_same_history(scope, (position, &id), first_stream)).await? {
                 return Err(EventError::Invalid(format!(
                     "scope {} has other events than the backup: restore it under another name with --as, or into a new cluster",
                     scope.name()
@@ -332,19 +335,19 @@ async fn write(scope: &Scope, piece: Piece, at_us: u64) -> Result<(), EventError
 async fn origin(scope: &Scope) -> Result<Option<Piece>, EventError> {
     let head = scope.info().await?.head;
     if let Some(oldest) = scope.read(Query::all()).limit(1).await?.events.pop() {
-        let removal = oldest.stream().map(|it| (it.to_owned(), oldest.stamp.version));
-        return Ok(Some(Piece::Origin(oldest.position, oldest.id().into(), removal)));
+        let first_stream = oldest.stream().map(|it| (it.to_owned(), oldest.stamp.version));
+        return Ok(Some(Piece::Origin(oldest.position, oldest.id().into(), first_stream)));
     }
     let first = scope.streams("", "", 1).await?.pop();
-    let removal = first.map(|it| (it.name, it.version.saturating_sub(it.events)));
-    Ok((head > 0).then(|| Piece::Origin(head, String::new(), removal)))
+    let first_stream = first.map(|it| (it.name, it.version.saturating_sub(it.events)));
+    Ok((head > 0).then(|| Piece::Origin(head, String::new(), first_stream)))
 }
 
 /// Whether `scope` has the origin of a backup, has removed it since, or has nothing that the backup could damage.
-async fn continues(
+async fn has_same_history(
     scope: &Scope,
     (position, id): (u64, &str),
-    removal: Option<Removal>,
+    first_stream: Option<FirstStream>,
 ) -> Result<bool, EventError> {
     if let Some(stored) = scope.event_at(position).await? {
         return Ok(stored.id() == id);
@@ -356,7 +359,7 @@ async fn continues(
         Some(oldest) if oldest.position < position => return Ok(false),
         _ => {}
     }
-    if let Some((stream, version)) = removal {
+    if let Some((stream, version)) = first_stream {
         let info = scope.stream(&stream).await?.unwrap_or_default();
         if info.version.saturating_sub(info.events) < version {
             return Ok(false);

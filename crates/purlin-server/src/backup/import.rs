@@ -35,6 +35,7 @@ pub(crate) async fn begin(
     let lost = loss::lost(node).await;
     let filled = loss::filled(node, lost.clone(), summary, &selection).await?;
     let record = match (node.host().restoring().unfinished(), id) {
+        // Ids that differ only after `#` belong to two commands of one restore.
         (Some(record), Some(id))
             if record.id.split('#').next() == id.split('#').next() && !record.is_paused =>
         {

@@ -155,13 +155,13 @@ fn no_restore(detail: &str) -> Problem {
 }
 
 /// Runs a `request` of a restore, which may use the closed stores, unless another command has taken the restore over.
-pub(crate) async fn fenced<T>(
+pub(crate) async fn unless_taken_over<T>(
     node: &Node,
     id: Option<&str>,
     request: BoxFuture<'_, Result<T, Problem>>,
 ) -> Result<T, Problem> {
     let stopped = |why| no_restore(why).with_outcome(Outcome::Unknown, &Advice::GiveUp);
-    node.host().fenced(id, exempt(request)).await.map_err(stopped)?
+    node.host().unless_taken_over(id, exempt(request)).await.map_err(stopped)?
 }
 
 pub(super) fn unfinished(status: StatusCode, detail: String) -> Problem {

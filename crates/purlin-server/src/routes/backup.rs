@@ -57,7 +57,7 @@ async fn begin_restore(
         (state::selection(app.host.node(), &params)?, params.get("id").filter(|it| !it.is_empty()));
     let pauses = params.flag("paused")?.unwrap_or(false);
     let begun = Box::pin(import::begin(&app.host, &request, selection, id, pauses));
-    let report = state::fenced(app.host.node(), None, begun).await?;
+    let report = state::unless_taken_over(app.host.node(), None, begun).await?;
     tracing::info!(contents = %request.summary.counts, request.overwrite, "restoring a backup");
     Ok(Json(report))
 }
@@ -68,7 +68,7 @@ async fn record_restore(
 ) -> Result<Json<RestoreState>, Problem> {
     let state: RestoreState = body.read("the state that /v1/restore has returned")?;
     let node = app.host.node();
-    state::fenced(node, None, Box::pin(state::update(node, state.clone())))
+    state::unless_taken_over(node, None, Box::pin(state::update(node, state.clone())))
         .await
         .map(|()| Json(state))
 }
@@ -79,7 +79,7 @@ async fn end_restore(
 ) -> Result<Json<RestoreState>, Problem> {
     let if_paused = params.flag("if_paused")?.unwrap_or(false);
     let (node, id) = (app.host.node(), params.get("id"));
-    state::fenced(node, None, Box::pin(state::end(node, id, if_paused))).await.map(Json)
+    state::unless_taken_over(node, None, Box::pin(state::end(node, id, if_paused))).await.map(Json)
 }
 
 async fn restore_records(
@@ -107,5 +107,5 @@ async fn restore_records(
     }
     let written = import::write(&app.host, records, gap.unwrap_or(0).into(), replace)
         .map_err(|problem| problem.with_outcome(Outcome::Unknown, &Advice::Retry));
-    state::fenced(app.host.node(), params.get("id"), Box::pin(written)).await.map(Json)
+    state::unless_taken_over(app.host.node(), params.get("id"), Box::pin(written)).await.map(Json)
 }

@@ -256,7 +256,7 @@ async fn restore(inner: &Arc<Inner>, piece: Piece, is_merged: bool) -> Result<()
             let now = inner.rpc.clock().wall();
             let revision = now.counter_after_gap(keys.revision, REVISION_GAP);
             let token = now.counter_after_gap(keys.token, TOKEN_GAP);
-            // A client may hold a later version of a key, and must not find it again.
+            // A client may hold a version from after the backup. Its compare-and-set must fail.
             for entry in
                 keys.entries.iter_mut().filter_map(|it| it.1.as_mut().filter(|_| is_merged))
             {

@@ -23,7 +23,7 @@ struct Marker {
 pub(super) async fn delete(tables: &Tables, restored: &[Table<Json>]) -> Result<(), TableError> {
     let Some(first) = restored.first() else { return Ok(()) };
     let Some(markers) = &first.find_beside(MARKERS).await? else { return Ok(()) };
-    if tables.restoring().unfinished().is_some_and(|it| is_complete(it, markers.name())) {
+    if tables.restoring().unfinished().is_some_and(|it| are_restored(it, markers.name())) {
         return Ok(());
     }
     let stale_id = |row: &Json| {
@@ -51,7 +51,7 @@ pub(super) async fn delete(tables: &Tables, restored: &[Table<Json>]) -> Result<
 }
 
 /// Whether an earlier attempt of `restore` has written `markers`, and no sink can have added any for a failed table.
-fn is_complete(restore: Record, markers: &str) -> bool {
+fn are_restored(restore: Record, markers: &str) -> bool {
     let (part, Record { selected, pending, merged, .. }) =
         (super::parts::part_of(markers), restore);
     !pending.has(&part)
@@ -103,7 +103,7 @@ mod tests {
                 merged: list(merged),
                 ..Record::default()
             };
-            is_complete(restore, MARKERS)
+            are_restored(restore, MARKERS)
         };
         assert!(keeps(&[], Some("tables/view"), &[]));
         assert!(!keeps(&[], None, &[]));

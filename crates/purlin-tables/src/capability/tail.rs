@@ -121,7 +121,7 @@ impl TailPiece {
         let table = tables.table(&name).await?;
         // In a table that was in use before this restore, the restore's writes are real changes.
         let is_new = table.schema.created > begun.max(REVISION_GAP);
-        // A repeated restore has written the rows again, and no client has had the table since.
+        // A repeated restore has written the rows again. If the table was closed to clients, the tail must cover those writes.
         let restoring = tables.restoring();
         let is_closed = restoring.unfinished().is_some() && !restoring.is_merged("tables");
         if !is_new || (!is_closed && table.tail().await?.is_some()) {

@@ -75,6 +75,7 @@ impl Startup {
                 sleep(RETRY_DELAY).await;
                 applied = set_capacity(&work, &section).await;
             }
+            // The outbox must not wait while ended jobs move to the history.
             tasks.spawn(async move {
                 while !matches!(applied, Ok(true)) {
                     sleep(RETRY_DELAY).await;

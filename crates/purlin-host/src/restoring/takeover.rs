@@ -1,7 +1,7 @@
 //! Stops the requests of a restore that another command has taken over.
 //!
-//! A node that runs gets each new record. One that was frozen has missed it, so it asks the other members before it
-//! continues. They have waited for it for longer than [`FROZEN_AFTER`] before they went on.
+//! A running node receives each new record. A node that was frozen may have missed one, so it reads the records of the
+//! other members before it continues.
 
 use std::{pin::pin, task::Poll, time::Duration};
 
@@ -16,42 +16,53 @@ use super::{
 };
 use crate::Host;
 
-/// Less than [`CALL_WITHIN`].
+/// A longer gap between two polls counts as a freeze. It is less than [`CALL_WITHIN`], for which a takeover waits for a
+/// member that does not answer.
 const FROZEN_AFTER: Duration = Duration::from_secs(2);
+/// How often a waiting request is polled, so that only a freeze causes a long gap.
 const TICK: Duration = Duration::from_millis(250);
 /// How long a node that was frozen may need to reach a member again.
 const RECONNECT_WITHIN: Duration = Duration::from_secs(10);
 const REPLACED: &str = "this restore was abandoned, or another has replaced it";
 
+/// Why a request was not polled.
+enum Interruption {
+    Replaced,
+    Frozen,
+}
+
 #[doc(hidden)]
 impl Host {
-    /// Runs `request`, which belongs to a restore. With an `id`, it is dropped as soon as that is not the unfinished one.
+    /// Runs a `request` of a restore. Drops it if the record changes during a freeze of this node, or if `id` is set and is
+    /// not that of the unfinished restore.
     ///
     /// # Errors
-    /// Why it was not begun, or was dropped.
-    pub async fn fenced<T>(
+    /// The request was dropped or not begun. The text is the reason.
+    pub async fn unless_taken_over<T>(
         &self,
         id: Option<&str>,
         request: impl Future<Output = T>,
     ) -> Result<T, &'static str> {
         let (restoring, mut request) = (self.restoring(), pin!(request));
-        let is_idle = restoring.0.fenced_at.lock().is_none_or(|at| at.elapsed() > FROZEN_AFTER);
+        let is_idle =
+            restoring.0.request_polled_at.lock().is_none_or(|at| at.elapsed() > FROZEN_AFTER);
         if is_idle && (id.is_some() || restoring.unfinished().is_some()) {
             self.merge(self.newest_record().await?).await;
         }
-        let mut seen = (Instant::now(), restoring.version());
+        let (mut polled_at, mut version) = (Instant::now(), restoring.version());
         loop {
             let poll = std::future::poll_fn(|context| {
-                let is_replaced = id.is_some_and(|id| restoring.0.record.borrow().id != id);
-                if is_replaced || seen.0.elapsed() > FROZEN_AFTER {
-                    return Poll::Ready(Err(is_replaced));
+                if id.is_some_and(|id| restoring.0.record.borrow().id != id) {
+                    return Poll::Ready(Err(Interruption::Replaced));
+                } else if polled_at.elapsed() > FROZEN_AFTER {
+                    return Poll::Ready(Err(Interruption::Frozen));
                 }
                 // The node may freeze during the poll.
-                seen.0 = Instant::now();
-                *restoring.0.fenced_at.lock() = Some(seen.0);
+                polled_at = Instant::now();
+                *restoring.0.request_polled_at.lock() = Some(polled_at);
                 let polled = request.as_mut().poll(context).map(Ok);
-                if seen.0.elapsed() <= FROZEN_AFTER {
-                    seen.1 = restoring.version();
+                if polled_at.elapsed() <= FROZEN_AFTER {
+                    version = restoring.version();
                 }
                 polled
             });
@@ -61,15 +72,16 @@ impl Host {
             };
             match polled {
                 Ok(done) => return Ok(done),
-                Err(false) if self.newest_record().await?.version == seen.1 => {
-                    seen.0 = Instant::now();
+                Err(Interruption::Frozen) if self.newest_record().await?.version == version => {
+                    polled_at = Instant::now();
                 }
                 Err(_) => return Err(REPLACED),
             }
         }
     }
 
-    /// Returns the newest record of all members. It stores nothing, because a waiting request may hold the file.
+    /// Returns the newest record of all members. It does not store it, because the interrupted request may hold the lock
+    /// on the record's file.
     #[purlin_macros::compiled_once]
     async fn newest_record(&self) -> Result<Record, &'static str> {
         let own = || self.restoring().0.record.borrow().clone();

@@ -1,0 +1,209 @@
+//! Restores with `--overwrite` into a cluster that has data.
+
+use std::fs;
+
+use crate::{
+    backup::{with_backup_of, with_data, with_history, with_small_memory},
+    monitoring::request,
+    support::{Cluster, TIMEOUT, code_and_output, wait_until},
+};
+
+#[test]
+fn overwrite_removes_the_entries_that_were_added_after_the_backup() {
+    let cluster = Cluster::start(1);
+    let user = &cluster.sandbox;
+    user.wait_for_output("kv ls", "");
+    for command in [
+        "set add admins ada",
+        "map put prices lamp 10",
+        "backup monday",
+        "set add admins eve",
+        "map put prices desk 0",
+        "set add admins2 bob",
+        "restore monday --overwrite",
+    ] {
+        user.expect_exit(0, command);
+    }
+    for (read, kept, removed) in
+        [("set ls admins", "ada", "eve"), ("map ls prices", "lamp", "desk")]
+    {
+        let listed = user.expect_exit(0, read);
+        assert!(listed.contains(kept) && !listed.contains(removed), "{listed}");
+    }
+    assert!(user.expect_exit(0, "set ls admins2").contains("bob"));
+}
+
+#[test]
+fn overwrite_names_a_set_that_it_keeps_because_it_was_empty_at_the_backup() {
+    let cluster = Cluster::start(1);
+    let user = &cluster.sandbox;
+    user.wait_for_output("kv ls", "");
+    for command in [
+        "set add tags red",
+        "set add admins ada",
+        "set remove admins ada",
+        "backup monday",
+        "set add admins eve",
+    ] {
+        user.expect_exit(0, command);
+    }
+    let (code, _, said) = code_and_output(&user.run(&["restore", "monday", "--overwrite"]));
+    assert!(code == Some(0) && said.contains(r#"at the backup (1): ["admins"]"#), "{said}");
+}
+
+#[test]
+fn overwrite_keeps_the_jobs_that_have_moved_to_the_history() {
+    let sandbox = with_small_memory();
+    fs::write(sandbox.path("work.toml"), "[jobs.other]\ncommand = [\"true\"]\n").unwrap();
+    let cluster = Cluster::start_with(sandbox, 1, &["--work", "work.toml"]);
+    let user = &cluster.sandbox;
+    user.wait_for_output("jobs queues pause default", "");
+    for line in ["jobs enqueue other", "backup file", "jobs queues resume default"] {
+        user.expect_exit(0, line);
+    }
+    wait_until("a job has moved to the history", TIMEOUT, || {
+        user.expect_exit(0, "jobs enqueue other --wait");
+        let metrics = request(cluster.http_port, "GET", "/metrics", "")?;
+        let moved = metrics.lines().find_map(|it| it.strip_prefix("purlin_work_moved_total "))?;
+        (moved != "0").then_some(())
+    });
+    assert_eq!(user.json("restore file --overwrite")["merged"], serde_json::json!({}));
+    assert!(user.expect_exit(0, "jobs show 1").contains("other: completed"));
+}
+
+#[test]
+fn overwrite_refuses_a_history_whose_id_another_job_has() {
+    let new = with_backup_of(&with_history("charge"), "");
+    new.sandbox.expect_exit(0, "jobs enqueue charge");
+    let said = new.sandbox.expect_exit(3, "restore file --overwrite");
+    assert!(said.contains("jobs/history: a different job has id 1"), "{said}");
+}
+
+#[test]
+fn overwrite_brings_back_no_job_whose_unique_key_is_taken() {
+    let cluster = Cluster::start(1);
+    let (user, enqueue) = (&cluster.sandbox, "jobs enqueue mail --unique ada");
+    user.wait_for_output(enqueue, "");
+    for line in ["backup file", "jobs cancel 1", "jobs delete 1", enqueue] {
+        user.expect_exit(0, line);
+    }
+    assert!(user.expect_exit(3, "restore file --overwrite").contains("job 2 has its unique key"));
+    user.expect_exit(1, "jobs show 1");
+    for line in ["jobs cancel 2", "restore file --overwrite", "jobs show 1"] {
+        user.expect_exit(0, line);
+    }
+}
+
+#[test]
+fn overwrite_names_the_jobs_that_have_ended_only_in_the_backup() {
+    let old = with_data();
+    let new = with_backup_of(&old, "");
+    new.sandbox.expect_exit(0, "restore file");
+    old.sandbox.expect_exit(0, "jobs cancel 1");
+    old.sandbox.expect_exit(0, &format!("backup {}", new.sandbox.path("later").display()));
+    let merged = new.sandbox.json("restore later --only jobs --overwrite")["merged"].to_string();
+    assert!(merged.contains("1 of its jobs have ended in the backup"), "{merged}");
+}
+
+#[test]
+fn jobs_do_not_move_back_to_a_store_that_has_their_earlier_state() {
+    let mut cluster = Cluster::start(1);
+    cluster.sandbox.wait_for_output("jobs enqueue mail", "");
+    wait_until("the cluster has founded its history", TIMEOUT, || {
+        cluster.sandbox.json("backup file")["summary"].get("history").map(drop)
+    });
+    let move_to = |cluster: &mut Cluster, store: &str| {
+        fs::remove_file(cluster.dir().join("n1/data/work_store")).unwrap();
+        cluster.sandbox.env = vec![("PURLIN_WORK__STORE", store.to_owned())];
+        crate::backup_postgres::restart(cluster);
+        cluster.sandbox.wait_for_output("jobs ls", "");
+    };
+    let restore = "restore file --only jobs --overwrite";
+    move_to(&mut cluster, "embedded");
+    for line in [restore, "jobs cancel 1", "backup file --only jobs"] {
+        cluster.sandbox.expect_exit(0, line);
+    }
+    move_to(&mut cluster, "replicated");
+    assert!(cluster.sandbox.expect_exit(1, restore).contains("stale_jobs"));
+    for line in ["jobs cancel 1", "jobs delete 1", restore] {
+        cluster.sandbox.expect_exit(0, line);
+    }
+}
+
+#[test]
+fn overwrite_adds_to_the_history_of_a_flag() {
+    let cluster = Cluster::start(1);
+    let user = &cluster.sandbox;
+    user.wait_for_output(r#"flag set cart {"otherwise":{"basis_points":2500}} --why launch"#, "");
+    for line in ["backup file", "flag kill cart --why incident", "restore file --overwrite"] {
+        user.expect_exit(0, line);
+    }
+    let audit = user.expect_exit(0, "flag audit cart");
+    assert!(["launch", "incident", "restored"].iter().all(|it| audit.contains(it)), "{audit}");
+}
+
+#[test]
+fn a_backup_deletes_no_stream_of_another_history() {
+    let old = Cluster::start(1);
+    old.sandbox.wait_for_output("kv put a 1", "");
+    for scope in ["emptied", "rest"] {
+        for line in ["append cart Added 1", "append cart Added 2", "delete cart"] {
+            old.sandbox.wait_for_output(&format!("eventstore {line} --scope {scope}"), "");
+        }
+    }
+    old.sandbox.expect_exit(0, "eventstore append order Placed 3 --scope rest");
+    for start in ["none", "restored", "removed"] {
+        let new = with_backup_of(&old, "");
+        if start == "restored" {
+            new.sandbox.expect_exit(0, "restore file --only keys");
+        }
+        for scope in ["emptied", "rest"] {
+            if start == "removed" {
+                for line in ["append probe Tried 1"; 3].into_iter().chain(["delete probe"]) {
+                    new.sandbox.wait_for_output(&format!("eventstore {line} --scope {scope}"), "");
+                }
+            }
+            new.sandbox
+                .wait_for_output(&format!("eventstore append cart Added 4 --scope {scope}"), "");
+        }
+        let said = new.sandbox.expect_exit(3, "restore file --only events --overwrite");
+        assert_eq!(said.matches("has other events").count(), 2, "{said}");
+        for scope in ["emptied", "rest"] {
+            assert!(
+                new.sandbox
+                    .expect_exit(0, &format!("eventstore export --scope {scope}"))
+                    .contains("Added")
+            );
+        }
+    }
+}
+
+#[test]
+fn a_scope_that_has_removed_its_first_events_since_the_backup_is_the_same() {
+    let cluster = Cluster::start(1);
+    for line in [
+        "eventstore append cart Added 1",
+        "backup file",
+        "eventstore delete cart",
+        "restore file --overwrite",
+        "backup emptied",
+        "eventstore append order Placed 2",
+    ] {
+        cluster.sandbox.wait_for_output(line, "");
+    }
+    for file in ["file", "emptied"] {
+        cluster.sandbox.expect_exit(0, &format!("restore {file} --overwrite"));
+    }
+}
+
+#[test]
+fn no_version_of_a_sharded_key_returns_after_a_restore() {
+    let cluster = Cluster::start(1);
+    let user = &cluster.sandbox;
+    user.wait_for_output("shards create bank --count 2", "");
+    let put = "kv put balance 1 --store bank";
+    for line in [put, "backup file", put, "restore file --overwrite", put] {
+        user.expect_exit(0, line);
+    }
+    user.expect_exit(1, &format!("{put} --if-version 2"));
+}
