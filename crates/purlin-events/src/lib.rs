@@ -35,6 +35,7 @@ mod decision;
 mod error;
 mod event;
 mod feed;
+mod first_event;
 mod follow;
 mod head;
 pub mod limits;

@@ -210,6 +210,10 @@ impl Scope {
         if !cut.deletes {
             Box::pin(self.check_truncation(&cut.stream, before)).await?;
         }
+        // A full disk must not prevent the removal. Without the record, a restore refuses to overwrite the scope.
+        if let Err(error) = Box::pin(self.record_first_event()).await {
+            tracing::warn!(scope = self.name(), %error, "cannot record the first event of a scope");
+        }
         let mut total = 0;
         loop {
             let removed = self.backend().await?.cut(Cut { before, ..cut.clone() }).await?;

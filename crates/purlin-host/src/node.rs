@@ -351,10 +351,11 @@ impl Host {
                 }
             }
         }
-        let method = crate::restoring::METHOD;
-        if !transport.authorizer().declare(method, crate::Grant::Operations.action(method)) {
-            let source = format!("the method {method} already has another grant").into();
-            return Err(Failure { name: "restore", source });
+        for method in crate::restoring::METHODS {
+            if !transport.authorizer().declare(method, crate::Grant::Operations.action(method)) {
+                let source = format!("the method {method} already has another grant").into();
+                return Err(Failure { name: "restore", source });
+            }
         }
         self.0.transport.get_or_init(|| transport.clone());
         Ok(())

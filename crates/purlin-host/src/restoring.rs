@@ -22,10 +22,13 @@ use purlin_core::watch;
 
 pub use self::marks::Mark;
 #[cfg(feature = "cluster")]
-pub(crate) use self::spread::METHOD;
+pub use self::takeover::Permit;
 use crate::{Alarm, selection::Selection};
 
 const FORMAT: &str = "1";
+/// The methods by which members exchange the record.
+#[cfg(feature = "cluster")]
+pub(crate) const METHODS: [&str; 2] = [spread::METHOD, takeover::METHOD];
 
 tokio::task_local! {
     static EXEMPT: ();
@@ -63,6 +66,8 @@ pub struct Record {
     pub is_paused: bool,
     /// The parts whose background work waits even when they are complete, if the restore has `--paused`.
     pub held: Option<Selection>,
+    /// The node that serves the command. A paused restore has none.
+    pub node: Option<String>,
     /// The node that may have restored CRDTs which the other members lack. They would double if another
     /// node restored them too.
     pub importer: Option<String>,
@@ -93,8 +98,9 @@ impl Record {
             ("unheld", &held.skip),
         ];
         let listed = lists.into_iter().flat_map(|(name, all)| all.iter().map(move |it| (name, it)));
-        let importer = self.importer.iter().map(|it| ("importer", it));
-        for (name, value) in single.into_iter().chain(listed).chain(importer) {
+        let nodes = [("node", &self.node), ("importer", &self.importer)];
+        let nodes = nodes.into_iter().filter_map(|(name, node)| Some((name, node.as_ref()?)));
+        for (name, value) in single.into_iter().chain(listed).chain(nodes) {
             let value = value.replace(char::is_control, " ");
             writeln!(text, "{name} {value}").expect("a string accepts any write");
         }
@@ -127,6 +133,7 @@ impl Record {
                 "skip" => record.pending.skip.push(value.to_owned()),
                 "selected" => record.selected.push(value.to_owned()),
                 "merged" => record.merged.push(value.to_owned()),
+                "node" => record.node = Some(value.to_owned()),
                 "importer" => record.importer = Some(value.to_owned()),
                 "restored" | "mark" => {
                     let (key, number) = value.split_once(' ')?;
@@ -172,9 +179,9 @@ struct Inner {
     /// Held while the file is written.
     #[cfg(feature = "cluster")]
     saving: tokio::sync::Mutex<()>,
-    /// When this node last polled a request of a restore. After a long gap, its record may be stale.
+    /// The id of the command that this node serves. Each of its requests holds the lock.
     #[cfg(feature = "cluster")]
-    request_polled_at: parking_lot::Mutex<Option<tokio::time::Instant>>,
+    command: tokio::sync::RwLock<String>,
 }
 
 impl Default for Inner {
@@ -186,7 +193,7 @@ impl Default for Inner {
             #[cfg(feature = "cluster")]
             saving: tokio::sync::Mutex::default(),
             #[cfg(feature = "cluster")]
-            request_polled_at: parking_lot::Mutex::default(),
+            command: tokio::sync::RwLock::default(),
         }
     }
 }
@@ -266,6 +273,7 @@ mod tests {
             pages_done: 3,
             is_paused: false,
             held: Some(Selection::parse(Some("jobs"), None).unwrap()),
+            node: Some("n1".to_owned()),
             importer: Some("n2".to_owned()),
             began_at: 4,
             restored_at: [("jobs".to_owned(), 9)].into(),
@@ -276,7 +284,7 @@ mod tests {
     #[test]
     fn the_encoding_of_the_record_is_fixed() {
         let text = "1\nversion 5\npages 3\nbegan 4\nholds yes\nid 7f\ndescription the backup of a\nonly events\n\
-                    only tables/a\nskip events/b\nselected events\nmerged keys\nheld jobs\nimporter n2\nrestored jobs 9\nmark jobs/used 2\n";
+                    only tables/a\nskip events/b\nselected events\nmerged keys\nheld jobs\nnode n1\nimporter n2\nrestored jobs 9\nmark jobs/used 2\n";
         assert_eq!((record().encode().as_str(), Record::decode(text)), (text, Some(record())));
     }
 

@@ -130,7 +130,7 @@ endpoints! {
         traffic: Traffic::Critical,
         audit: Audit::Always,
         query: {
-            /// Writes only while the restore with this id is unfinished
+            /// Writes only while this node serves the restore with this id
             id: String,
             /// How many numbers each sequence skips; default 0
             sequence_gap: u32,

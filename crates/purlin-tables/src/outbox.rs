@@ -20,7 +20,7 @@ use purlin_core::{Fnv1a, NodeId, WallTime};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
-pub(crate) use self::relay::relay;
+pub(crate) use self::relay::{relay, requeue_after};
 use crate::{
     Json, StoreError, Table, TableError, Transaction,
     limits::{ROW_BYTES_MAX, check_size},

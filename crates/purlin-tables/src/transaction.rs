@@ -243,6 +243,20 @@ impl Transaction {
         }
     }
 
+    /// Whether `table` has the fencing tokens of its group, and `row` would lower one of them.
+    pub(crate) async fn lowers_fence(
+        &self,
+        table: &Table<Json>,
+        row: &Json,
+    ) -> Result<bool, TableError> {
+        let parse = |row: &Json| serde_json::from_str::<Fence>(row.as_str()).ok();
+        let Some(fence) = table.schema.is_beside(FENCES).then(|| parse(row)).flatten() else {
+            return Ok(false);
+        };
+        let newest = self.get(table, &Json::from_value(&fence.name)?).await?;
+        Ok(newest.as_ref().and_then(parse).is_some_and(|it| it.token > fence.token))
+    }
+
     /// Refuses later writes to other tables than these. For Purlin's own crates.
     #[doc(hidden)]
     pub fn restrict_writes(&self, tables: Arc<[String]>) {

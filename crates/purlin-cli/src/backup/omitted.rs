@@ -109,6 +109,19 @@ pub(super) fn mistyped(selection: &Selection, included: &Contents) -> Vec<String
     selection.skip.iter().filter(|it| is_named_by_user(it)).filter_map(describe).collect()
 }
 
+/// Returns the further parts of `all` that have the markers of a sink, for one of the tables in `parts`.
+pub(super) fn markers_beside(parts: &[String], all: &Contents) -> Vec<String> {
+    let is_needed = |part: &&String| {
+        let start =
+            part.strip_suffix(purlin::tables::MARKERS).filter(|it| it.ends_with(['/', '.']));
+        let is_beside = |it: &String| {
+            start.and_then(|start| it.strip_prefix(start)).is_some_and(|it| !it.contains('.'))
+        };
+        parts.iter().any(is_beside) && !parts.contains(part)
+    };
+    all.0.keys().filter(is_needed).cloned().collect()
+}
+
 /// Describes each outbox with rows that `selection` leaves out, although it has a table beside it.
 pub(super) fn outboxes(selection: &Selection, all: &Contents) -> Vec<String> {
     let describe = |(part, tally): (&String, &Tally)| {

@@ -291,7 +291,7 @@ impl Plan {
             upload.repeat_last_pages(output).await?;
         }
         upload.failed.extend(differences.failed);
-        finish(upload, &backup.programs, &self.targets).await.map(|()| differences.merged)
+        finish(upload, backup, &self.targets).await.map(|()| differences.merged)
     }
 
     async fn print(
@@ -338,11 +338,13 @@ impl Plan {
 }
 
 /// Opens the complete parts, starts the programs, and ends the restore unless a part has failed or it is paused.
-async fn finish(upload: &mut Upload<'_>, programs: &[Bytes], targets: &Selection) -> CommandResult {
-    let failed =
-        Vec::from_iter(upload.failed.keys().cloned().chain(
-            upload.refused_parts().into_iter().filter(|it| targets.has(it)).map(str::to_owned),
-        ));
+async fn finish(upload: &mut Upload<'_>, backup: &Backup, targets: &Selection) -> CommandResult {
+    let refused = upload.refused_parts().into_iter().filter(|it| targets.has(it));
+    let mut failed =
+        Vec::from_iter(upload.failed.keys().cloned().chain(refused.map(str::to_owned)));
+    // The repetition of a table deletes the markers of its sinks, so it must restore those of the backup again.
+    failed.extend(omitted::markers_beside(&failed, &backup.contents));
+    let programs = &backup.programs;
     let pauses = upload.state.as_ref().is_some_and(|it| it.holds_work);
     let narrow = |state: &mut Option<RestoreState>, only: Vec<String>| {
         let Some(state) = state else { return };

@@ -234,7 +234,7 @@ async fn save(
 /// Returns the file's name, and the new name of the earlier file if that was kept.
 ///
 /// The earlier file may be the last that has the data. So a partial backup does not replace it, and neither does the
-/// backup of another cluster or database, which may be an empty replacement, of other parts, or without encryption.
+/// backup of another cluster or database, which may be an empty replacement, of other parts, or without its passphrase.
 fn commit(
     file: PartialFile,
     path: &Path,
@@ -246,7 +246,7 @@ fn commit(
     file::check_destination(&path)?;
     let read = |passphrase| Input::open(&path, passphrase, drop).ok()?.summary();
     let earlier = read(None).or_else(|| read(Some(passphrase?)));
-    let is_encrypted = passphrase.is_none() && file::is_encrypted(&path);
+    let is_encrypted = earlier.is_none() && file::is_encrypted(&path);
     let kept = earlier
         .and_then(|it| other_history(&it, summary).or_else(|| other_parts(&it, summary)))
         .or_else(|| is_encrypted.then(|| "encrypted".to_owned()))
@@ -299,7 +299,7 @@ fn print(
         report::document(json!({ "file": path, "bytes": bytes, "encrypted": encrypted }), backup);
     if let Some(earlier) = earlier.map(|it| it.display().to_string()) {
         output.note(&format!(
-            "{path} was a backup of another cluster or database, had other parts or was encrypted, so it is kept as {earlier}"
+            "{path} was a backup of another cluster or database, or had other parts or another passphrase, so it is kept as {earlier}"
         ));
         document["earlier"] = json!(earlier);
     }

@@ -431,7 +431,9 @@ fn a_backup_keeps_the_file_that_it_replaces_if_that_had_more_parts_or_was_encryp
     ];
     assert_eq!(options.map(keeps), [false, true, false, false, false, false, true]);
     let first = fs::read(cluster.sandbox.path("file.earlier-encrypted")).unwrap();
-    assert_eq!([" --passphrase-file pass", ""].map(keeps), [false, true]);
+    fs::write(cluster.sandbox.path("other"), "another passphrase").unwrap();
+    let options = [" --passphrase-file pass", " --passphrase-file other", ""];
+    assert_eq!(options.map(keeps), [false, true, true]);
     assert_eq!(fs::read(cluster.sandbox.path("file.earlier-encrypted")).unwrap(), first);
 }
 

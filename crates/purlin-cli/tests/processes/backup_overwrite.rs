@@ -207,3 +207,18 @@ fn no_version_of_a_sharded_key_returns_after_a_restore() {
     }
     user.expect_exit(1, &format!("{put} --if-version 2"));
 }
+
+#[test]
+fn two_scopes_that_have_removed_the_same_first_stream_are_not_confused() {
+    let old = Cluster::start(1);
+    for line in ["append probe Tried 1", "append cart Added 2"] {
+        old.sandbox.wait_for_output(&format!("eventstore {line}"), "");
+    }
+    old.sandbox.expect_exit(0, "eventstore delete cart");
+    let new = with_backup_of(&old, "");
+    for line in ["append probe Tried 1", "delete probe", "append cart Added 3"] {
+        new.sandbox.wait_for_output(&format!("eventstore {line}"), "");
+    }
+    assert!(new.sandbox.expect_exit(3, "restore file --overwrite").contains("has other events"));
+    assert!(new.sandbox.expect_exit(0, "eventstore export").contains("Added"));
+}

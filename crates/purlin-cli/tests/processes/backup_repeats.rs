@@ -10,8 +10,8 @@ use crate::{
 };
 
 /// Returns a cluster whose restore has failed for a table that had data, with the command that repeats it.
-fn with_failed_table(options: &str) -> (Cluster, String) {
-    let (cluster, restore) = (Cluster::start(1), format!("restore file --overwrite{options}"));
+fn with_failed_table(cluster: Cluster, options: &str) -> (Cluster, String) {
+    let restore = format!("restore file --overwrite{options}");
     let user = &cluster.sandbox;
     user.wait_for_output("kv put plan gold", "");
     for line in [
@@ -23,14 +23,17 @@ fn with_failed_table(options: &str) -> (Cluster, String) {
     ] {
         user.expect_exit(0, line);
     }
-    assert!(user.expect_exit(3, &restore).contains("it lacks tables/users"));
+    let last = cluster.url(cluster.nodes);
+    assert!(
+        user.expect_exit(3, &format!("--node {last} {restore}")).contains("it lacks tables/users")
+    );
     (cluster, restore)
 }
 
 #[test]
 fn the_repeat_of_a_failed_overwrite_keeps_later_writes_to_the_other_parts() {
     for options in ["", " --paused"] {
-        let (cluster, restore) = with_failed_table(options);
+        let (cluster, restore) = with_failed_table(Cluster::start(1), options);
         for line in ["kv put plan platinum", "table delete users 2", &restore, "table get users 1"]
         {
             cluster.sandbox.expect_exit(0, line);
@@ -41,7 +44,7 @@ fn the_repeat_of_a_failed_overwrite_keeps_later_writes_to_the_other_parts() {
 
 #[test]
 fn an_abandoned_restore_stays_paused() {
-    let (cluster, _) = with_failed_table(" --paused");
+    let (cluster, _) = with_failed_table(Cluster::start(1), " --paused");
     assert!(cluster.sandbox.expect_exit(0, "restore --abandon").contains("stays paused"));
     assert!(cluster.sandbox.expect_exit(1, "restore --abandon").contains("--resume"));
     cluster.sandbox.expect_exit(0, "restore --resume");
@@ -95,30 +98,57 @@ fn wait_for_refusal(cluster: &Cluster, line: &str, expected: &str) {
 }
 
 #[test]
-fn a_frozen_restore_writes_nothing_after_its_repetition() {
-    let (old, new) = (Cluster::start(1), Cluster::start(3));
-    old.sandbox.wait_for_output("kv put plan gold", "");
-    for line in ["table create users --key id", r#"table put users {"id":1,"plan":"gold"}"#] {
-        old.sandbox.expect_exit(0, line);
+fn a_restore_is_not_repeated_or_abandoned_while_its_node_is_frozen() {
+    let (cluster, restore) = with_failed_table(Cluster::start(3), "");
+    let at_first = |line: &str| format!("--node {} {line}", cluster.url(1));
+    cluster.sandbox.expect_exit(0, "table delete users 2");
+    cluster.signal(3, Signal::SIGSTOP);
+    cluster.sandbox.wait_for_output(&at_first("members"), "down");
+    for line in [&restore, "restore --abandon"] {
+        let said = cluster.sandbox.expect_exit(1, &at_first(line));
+        assert!(said.contains("n3 runs the unfinished restore and does not answer"), "{said}");
     }
-    let (user, restore) = (&new.sandbox, "restore file --overwrite");
-    old.sandbox.expect_exit(0, &format!("backup {}", user.path("file").display()));
-    user.wait_for_output("--node n3 kv ls", "");
-    let first = new.at(3, &Vec::from_iter(restore.split(' '))).stderr(Stdio::null()).spawn();
-    wait_until("the restore has begun", TIMEOUT, || {
-        let record = fs::read_to_string(new.dir().join("n1/data/restore")).ok()?;
-        (!record.contains("version 0\n")).then_some(())
-    });
-    new.signal(3, Signal::SIGSTOP);
-    for line in [restore, "kv put plan iron", r#"table put users {"id":1,"plan":"iron"}"#] {
-        user.wait_for_output(&format!("--node {} {line}", new.url(1)), "");
+    cluster.signal(3, Signal::SIGKILL);
+    cluster.sandbox.wait_for_output(&at_first(&restore), "1 row");
+}
+
+#[test]
+fn a_restore_into_an_embedded_store_continues_on_the_same_node() {
+    let mut sandbox = Sandbox::new();
+    sandbox.env.push(("PURLIN_WORK__STORE", "embedded".to_owned()));
+    let cluster = Cluster::start_with(sandbox, 2, &[]);
+    let at = |node, line: &str| format!("--node {} {line}", cluster.url(node));
+    let (user, enqueue) = (&cluster.sandbox, "jobs enqueue mail --unique ada");
+    user.wait_for_output(&at(2, enqueue), "");
+    for line in ["backup file --only jobs", "jobs cancel 1", "jobs delete 1", enqueue] {
+        user.expect_exit(0, &at(2, line));
     }
-    new.signal(3, Signal::SIGCONT);
-    first.unwrap().wait().unwrap();
-    for line in ["kv get plan", "table get users 1"] {
-        user.wait_for_output(&format!("--node n1 {line}"), "");
-        assert!(user.expect_exit(0, &format!("--node n1 {line}")).contains("iron"), "{line}");
+    let restore = "restore file --overwrite";
+    user.expect_exit(3, &at(2, restore));
+    user.expect_exit(0, &at(2, "jobs cancel 2"));
+    user.expect_exit(0, &at(1, restore));
+    user.expect_exit(0, &at(2, "jobs show 1"));
+    user.expect_exit(1, &at(1, "jobs show 1"));
+}
+
+#[test]
+fn the_repeat_of_a_failed_table_keeps_the_markers_of_its_sink() {
+    let sandbox = Sandbox::new();
+    let work = "pipelines.copy = {source = {events = 'people'}, sink = {table = 'users'}}";
+    fs::write(sandbox.path("work.toml"), work).unwrap();
+    let cluster = Cluster::start_with(sandbox, 1, &["--work", "work.toml"]);
+    let user = &cluster.sandbox;
+    user.wait_for_output("table create users --key id --unique email", "");
+    user.wait_for_output(
+        r#"eventstore append grace Joined {"id":7,"email":"g"} --scope people"#,
+        "",
+    );
+    user.wait_for_output("table get users 7", "");
+    let (cluster, restore) = with_failed_table(cluster, "");
+    for line in ["table delete users 2", &restore] {
+        cluster.sandbox.expect_exit(0, line);
     }
+    assert!(cluster.sandbox.expect_exit(0, "table query _pipeline_writes").contains("users"));
 }
 
 #[test]

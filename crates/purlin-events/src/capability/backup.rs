@@ -27,6 +27,7 @@ use crate::{
         body::{Body, Field},
         nonce_in,
     },
+    first_event::{self, FirstEvent},
     limits::EVENTS_MAX,
     machine::encode,
     scope::RECORDS_PER_PAGE,
@@ -49,15 +50,9 @@ enum Piece {
     /// Streams that have no event left.
     Emptied(Vec<Cut>),
     /// The position and id of the oldest event. It comes first, and tells another history from this one. If all events
-    /// were removed, it has the head and no id.
-    Origin(u64, String, #[serde(skip)] Option<FirstStream>),
+    /// were removed, it has the head and no id. The first event follows the piece in its page, where release 0.1.2 ignores it.
+    Origin(u64, String, #[serde(skip)] Option<FirstEvent>),
 }
-
-/// A stream and a version. A scope of the same history that lacks the oldest event of a backup has removed this stream up
-/// to this version.
-///
-/// It follows the piece in its page, where release 0.1.2 ignores it.
-type FirstStream = (String, u64);
 
 const PREFIX: &str = "events/";
 
@@ -109,9 +104,7 @@ pub fn check_new_name(name: &str) -> Result<(), String> {
 
 fn page_of(scope: &str, piece: &Piece) -> Page {
     match piece {
-        Piece::Origin(.., Some(first_stream)) => {
-            Page::new(FORMAT, encode(&(scope, piece, first_stream)))
-        }
+        Piece::Origin(.., Some(first)) => Page::new(FORMAT, encode(&(scope, piece, first))),
         _ => Page::new(FORMAT, encode(&(scope, piece))),
     }
 }
@@ -119,8 +112,8 @@ fn page_of(scope: &str, piece: &Piece) -> Page {
 fn decode(page: &Page) -> Option<(String, Piece)> {
     let ((scope, mut piece), rest) =
         postcard::take_from_bytes(&page.bytes).ok().filter(|_| page.version == FORMAT)?;
-    if let Piece::Origin(.., first_stream) = &mut piece {
-        *first_stream = postcard::from_bytes(rest).ok();
+    if let Piece::Origin(.., first) = &mut piece {
+        *first = postcard::from_bytes(rest).ok();
     }
     Some((scope, piece))
 }
@@ -293,12 +286,17 @@ async fn write(scope: &Scope, piece: Piece, at_us: u64) -> Result<(), EventError
             crate::Consumer::new(scope, name).delete().await?;
             scope.commit(&Commit { checks: Vec::new(), writes }).await.map(drop)
         }
-        Piece::Origin(position, id, first_stream) => {
-            if !Box::pin(has_same_history(scope, (position, &id), first_stream)).await? {
+        Piece::Origin(position, id, first) => {
+            if !Box::pin(has_same_history(scope, (position, &id), first.as_ref())).await? {
                 return Err(EventError::Invalid(format!(
                     "scope {} has other events than the backup: restore it under another name with --as, or into a new cluster",
                     scope.name()
                 )));
+            }
+            if let Some(first) = first {
+                let mut commit = Commit::default();
+                commit.put(first_event::KEY.to_owned(), &first);
+                scope.commit(&commit).await?;
             }
             delete_unused_keys(scope).await
         }
@@ -333,39 +331,40 @@ async fn write(scope: &Scope, piece: Piece, at_us: u64) -> Result<(), EventError
 }
 
 async fn origin(scope: &Scope) -> Result<Option<Piece>, EventError> {
-    let head = scope.info().await?.head;
-    if let Some(oldest) = scope.read(Query::all()).limit(1).await?.events.pop() {
-        let first_stream = oldest.stream().map(|it| (it.to_owned(), oldest.stamp.version));
-        return Ok(Some(Piece::Origin(oldest.position, oldest.id().into(), first_stream)));
-    }
-    let first = scope.streams("", "", 1).await?.pop();
-    let first_stream = first.map(|it| (it.name, it.version.saturating_sub(it.events)));
-    Ok((head > 0).then(|| Piece::Origin(head, String::new(), first_stream)))
+    let (head, first) = (scope.info().await?.head, scope.recorded_first_event().await?);
+    Ok(match scope.oldest_event().await? {
+        Some(oldest) => {
+            let first = first.unwrap_or_else(|| FirstEvent::of(&oldest));
+            Some(Piece::Origin(oldest.position, oldest.id().into(), Some(first)))
+        }
+        None => (head > 0).then(|| Piece::Origin(head, String::new(), first)),
+    })
 }
 
 /// Whether `scope` has the origin of a backup, has removed it since, or has nothing that the backup could damage.
 async fn has_same_history(
     scope: &Scope,
     (position, id): (u64, &str),
-    first_stream: Option<FirstStream>,
+    first: Option<&FirstEvent>,
 ) -> Result<bool, EventError> {
     if let Some(stored) = scope.event_at(position).await? {
         return Ok(stored.id() == id);
     }
+    let own = scope.recorded_first_event().await?;
     let is_unused =
         scope.info().await?.head < position || scope.streams("", "", 1).await?.is_empty();
-    match scope.read(Query::all()).limit(1).await?.events.pop() {
+    match scope.oldest_event().await? {
         None if is_unused => return Ok(true),
         Some(oldest) if oldest.position < position => return Ok(false),
         _ => {}
     }
-    if let Some((stream, version)) = first_stream {
-        let info = scope.stream(&stream).await?.unwrap_or_default();
-        if info.version.saturating_sub(info.events) < version {
-            return Ok(false);
-        }
-    }
-    Ok(scope.skips().await?.end_of_lost(position).is_none())
+    let is_same = match (first, own) {
+        (Some(first), own) => own.as_ref() == Some(first),
+        // Release 0.1.2 has taken the backup, or had removed all its events.
+        (None, Some(own)) => own.position > position || (own.position, &*own.id) == (position, id),
+        (None, None) => true,
+    };
+    Ok(is_same && scope.skips().await?.end_of_lost(position).is_none())
 }
 
 /// Deletes the keys of the subjects while the scope has no event. A refused append leaves such a key, which would
@@ -373,7 +372,7 @@ async fn has_same_history(
 async fn delete_unused_keys(scope: &Scope) -> Result<(), EventError> {
     loop {
         let keys = scope.scan((subjects::PREFIX, ""), RECORDS_PER_PAGE, Freshness::Latest).await?;
-        if keys.is_empty() || !scope.read(Query::all()).limit(1).await?.events.is_empty() {
+        if keys.is_empty() || scope.oldest_event().await?.is_some() {
             return Ok(());
         }
         let mut commit = Commit::default();

@@ -45,6 +45,7 @@ impl Host {
                 Ok(host.restoring().0.record.borrow().encode())
             }
         })?;
+        self.serve_takeovers(rpc)?;
         let changed = self.restoring().0.record.subscribe();
         let (weak, stopped) = (self.downgrade(), self.reached(crate::node::Stage::Stopping));
         tokio::spawn(async move {
@@ -59,32 +60,41 @@ impl Host {
 
     /// Replaces the record on this node and on all members that answer. Returns those that cannot follow it.
     #[purlin_macros::compiled_once]
-    pub async fn record_restore(&self, mut record: Record) -> Result<Vec<String>, String> {
-        let rpc = self.rpc().map_err(|error| error.to_string())?;
+    pub async fn record_restore(&self, record: Record) -> Result<Vec<String>, String> {
         loop {
-            let Record { version: last, restored_at, .. } =
-                self.restoring().0.record.borrow().clone();
-            for (kind, earlier) in restored_at {
-                let at_us = record.restored_at.entry(kind).or_default();
-                *at_us = earlier.max(*at_us);
-            }
-            record.version = (self.clock().wall().as_millis() * 1_000).max(last + 1);
-            let (text, mut failures) = (record.encode(), Vec::new());
-            self.accept(&text).await?;
-            for (member, reply) in
-                rpc.multi_call(&Selector::all(), EXCHANGE, &text, CALL_WITHIN).await
-            {
-                match reply {
-                    Ok(theirs) => self.accept(&theirs).await?,
-                    Err(MemberCallError::Myself(_)) => {}
-                    Err(error) => failures.push(format!("{}: {error}", member.name)),
-                }
-            }
+            let version = self.next_record_version();
+            let failures = self.send_record(Record { version, ..record.clone() }).await?;
             // Otherwise a member had a record from a clock that is ahead.
-            if self.restoring().0.record.borrow().version == record.version {
+            if self.restoring().version() == version {
                 return Ok(failures);
             }
         }
+    }
+
+    pub(super) fn next_record_version(&self) -> u64 {
+        (self.clock().wall().as_millis() * 1_000).max(self.restoring().version() + 1)
+    }
+
+    /// Offers `record` to this node and to all members. Returns those that did not answer.
+    #[purlin_macros::compiled_once]
+    pub(super) async fn send_record(&self, mut record: Record) -> Result<Vec<String>, String> {
+        let rpc = self.rpc().map_err(|error| error.to_string())?;
+        let restored_at = self.restoring().0.record.borrow().restored_at.clone();
+        for (kind, earlier) in restored_at {
+            let at_us = record.restored_at.entry(kind).or_default();
+            *at_us = earlier.max(*at_us);
+        }
+        let (text, mut failures) = (record.encode(), Vec::new());
+        self.accept(&text).await?;
+        for (member, reply) in rpc.multi_call(&Selector::all(), EXCHANGE, &text, CALL_WITHIN).await
+        {
+            match reply {
+                Ok(theirs) => self.accept(&theirs).await?,
+                Err(MemberCallError::Myself(_)) => {}
+                Err(error) => failures.push(format!("{}: {error}", member.name)),
+            }
+        }
+        Ok(failures)
     }
 
     /// Raises marks of `part` on this node, which then sends them to the others.
@@ -113,14 +123,14 @@ impl Host {
         }
     }
 
-    async fn accept(&self, text: &str) -> Result<(), String> {
+    pub(super) async fn accept(&self, text: &str) -> Result<(), String> {
         let record = Record::decode(text).ok_or("the record of the restore has a later format")?;
         self.merge(record).await;
         Ok(())
     }
 
     #[purlin_macros::compiled_once]
-    pub(super) async fn merge(&self, other: Record) {
+    async fn merge(&self, other: Record) {
         let _saving = self.restoring().0.saving.lock().await;
         let known = self.restoring().0.record.borrow().clone();
         let record = known.clone().merged_with(other);

@@ -1,107 +1,171 @@
-//! Stops the requests of a restore that another command has taken over.
+//! Lets only one command write for a restore.
 //!
-//! A running node receives each new record. A node that was frozen may have missed one, so it reads the records of the
-//! other members before it continues.
+//! The stores do not know which restore a write belongs to, so they cannot refuse a late one. Therefore one node serves the
+//! command, and the record names it. Another command begins only after that node has confirmed that it has stopped
+//! writing, or its process has ended, or the operator has removed it from the cluster.
 
-use std::{pin::pin, task::Poll, time::Duration};
+use std::{io::ErrorKind, net::SocketAddr, time::Duration};
 
-use futures_util::future::{Either, select};
-use purlin_cluster::{MemberCallError, Selector};
-use purlin_net::rpc::CallError;
-use tokio::time::{Instant, sleep};
+use purlin_cluster::{Member, MemberCallError, MembersRpc, Selector, State};
+use purlin_core::NodeName;
+use purlin_net::rpc::{CallError, Method, Rejection};
+use tokio::{
+    sync::RwLockReadGuard,
+    time::{Instant, sleep, timeout},
+};
 
 use super::{
-    Record,
+    Record, Restoring,
     spread::{CALL_WITHIN, EXCHANGE},
 };
-use crate::Host;
+use crate::{BoxError, Host};
 
-/// A longer gap between two polls counts as a freeze. It is less than [`CALL_WITHIN`], for which a takeover waits for a
-/// member that does not answer.
-const FROZEN_AFTER: Duration = Duration::from_secs(2);
-/// How often a waiting request is polled, so that only a freeze causes a long gap.
-const TICK: Duration = Duration::from_millis(250);
+pub(crate) const METHOD: &str = "purlin.restore.stop";
+/// Replies with the receiver's record, once it has ended the requests of its command and refuses further ones.
+const STOP: Method<(), String> = Method::new(METHOD);
+/// How long a takeover waits for the requests of the earlier command.
+const STOP_WITHIN: Duration = Duration::from_secs(15);
 /// How long a node that was frozen may need to reach a member again.
 const RECONNECT_WITHIN: Duration = Duration::from_secs(10);
-const REPLACED: &str = "this restore was abandoned, or another has replaced it";
+const RETRY_AFTER: Duration = Duration::from_millis(250);
 
-/// Why a request was not polled.
-enum Interruption {
-    Replaced,
-    Frozen,
+/// The right of a request to write for a restore. A takeover waits until it is dropped.
+#[derive(Debug)]
+pub struct Permit<'a> {
+    _command: RwLockReadGuard<'a, String>,
+}
+
+impl Restoring {
+    /// Returns `None` unless this node serves the command `id`, and its restore is unfinished.
+    pub async fn permit(&self, id: &str) -> Option<Permit<'_>> {
+        let command = self.0.command.read().await;
+        (*command == id && self.0.record.borrow().id == id).then(|| Permit { _command: command })
+    }
+
+    /// Makes this node serve the command `id`, once the requests of the earlier one have ended.
+    pub async fn serve_command(&self, id: &str) -> Result<Permit<'_>, String> {
+        let Ok(mut command) = timeout(STOP_WITHIN, self.0.command.write()).await else {
+            return Err("an earlier command is still writing: end it, and repeat this one".into());
+        };
+        id.clone_into(&mut command);
+        Ok(Permit { _command: command.downgrade() })
+    }
 }
 
 #[doc(hidden)]
 impl Host {
-    /// Runs a `request` of a restore. Drops it if the record changes during a freeze of this node, or if `id` is set and is
-    /// not that of the unfinished restore.
+    pub(super) fn serve_takeovers(&self, rpc: &MembersRpc) -> Result<(), BoxError> {
+        let restoring = self.restoring().clone();
+        rpc.serve(STOP, move |_, ()| {
+            let restoring = restoring.clone();
+            async move {
+                drop(restoring.serve_command("").await.map_err(Rejection::new)?);
+                Ok(restoring.0.record.borrow().encode())
+            }
+        })?;
+        Ok(())
+    }
+
+    /// Stops the command of the unfinished restore if `takes_over` accepts its record. Returns the version for
+    /// [`Host::replace_restore`]. The record is then current.
     ///
     /// # Errors
-    /// The request was dropped or not begun. The text is the reason.
-    pub async fn unless_taken_over<T>(
+    /// The command may still write, or no member answers. The text has the remedy.
+    pub async fn take_over_restore(
         &self,
-        id: Option<&str>,
-        request: impl Future<Output = T>,
-    ) -> Result<T, &'static str> {
-        let (restoring, mut request) = (self.restoring(), pin!(request));
-        let is_idle =
-            restoring.0.request_polled_at.lock().is_none_or(|at| at.elapsed() > FROZEN_AFTER);
-        if is_idle && (id.is_some() || restoring.unfinished().is_some()) {
-            self.merge(self.newest_record().await?).await;
+        takes_over: impl FnOnce(&Record) -> bool,
+    ) -> Result<u64, String> {
+        self.fetch_record().await?;
+        if let Some(node) = self.restoring().unfinished().filter(takes_over).and_then(|it| it.node)
+        {
+            self.stop_command(&node).await?;
         }
-        let (mut polled_at, mut version) = (Instant::now(), restoring.version());
-        loop {
-            let poll = std::future::poll_fn(|context| {
-                if id.is_some_and(|id| restoring.0.record.borrow().id != id) {
-                    return Poll::Ready(Err(Interruption::Replaced));
-                } else if polled_at.elapsed() > FROZEN_AFTER {
-                    return Poll::Ready(Err(Interruption::Frozen));
-                }
-                // The node may freeze during the poll.
-                polled_at = Instant::now();
-                *restoring.0.request_polled_at.lock() = Some(polled_at);
-                let polled = request.as_mut().poll(context).map(Ok);
-                if polled_at.elapsed() <= FROZEN_AFTER {
-                    version = restoring.version();
-                }
-                polled
-            });
-            let polled = match select(poll, pin!(sleep(TICK))).await {
-                Either::Left((polled, _)) => polled,
-                Either::Right(_) => continue,
-            };
-            match polled {
-                Ok(done) => return Ok(done),
-                Err(Interruption::Frozen) if self.newest_record().await?.version == version => {
-                    polled_at = Instant::now();
-                }
-                Err(_) => return Err(REPLACED),
-            }
+        Ok(self.next_record_version())
+    }
+
+    /// Stores `record` on the members, unless its version is no longer the newest. That happens if this node was frozen
+    /// after it had got the version. Returns the members that cannot follow the record.
+    ///
+    /// # Errors
+    /// Another command has changed the record, or no member answers.
+    #[purlin_macros::compiled_once]
+    pub async fn replace_restore(&self, record: Record) -> Result<Vec<String>, String> {
+        let version = record.version;
+        let unaware = self.send_record(record).await?;
+        self.fetch_record().await?;
+        match self.restoring().version() == version {
+            true => Ok(unaware),
+            false => Err("another command has begun or ended a restore meanwhile".to_owned()),
         }
     }
 
-    /// Returns the newest record of all members. It does not store it, because the interrupted request may hold the lock
-    /// on the record's file.
+    /// Returns the member `name`, unless it has left or was forgotten.
+    #[must_use]
+    pub fn restore_member(&self, name: &str) -> Option<Member> {
+        let (view, name) = (self.rpc().ok()?.cluster().view(), name.parse::<NodeName>().ok()?);
+        view.get(&name).filter(|it| it.state != State::Left).cloned()
+    }
+
     #[purlin_macros::compiled_once]
-    async fn newest_record(&self) -> Result<Record, &'static str> {
-        let own = || self.restoring().0.record.borrow().clone();
-        let Ok(rpc) = self.rpc() else { return Ok(own()) };
+    async fn stop_command(&self, name: &str) -> Result<(), String> {
+        let (Ok(rpc), Some(member)) = (self.rpc(), self.restore_member(name)) else {
+            return Ok(());
+        };
+        match rpc.call(member.name(), STOP, &(), STOP_WITHIN + CALL_WITHIN).await {
+            Ok(record) => self.accept(&record).await,
+            Err(MemberCallError::Myself(_)) => self.restoring().serve_command("").await.map(drop),
+            // The node has started again.
+            Err(MemberCallError::Call(CallError::NoMethod(_))) => Ok(()),
+            Err(MemberCallError::Call(CallError::Rejected { text, .. })) => Err(text),
+            Err(_) if self.has_exited(&member).await => Ok(()),
+            Err(_) => Err(format!(
+                "{name} runs the unfinished restore and does not answer, so it could overwrite later writes: end its process \
+                 or start it again. If its machine is off, run `purlin forget {name}`"
+            )),
+        }
+    }
+
+    /// Whether the member's machine says that no process has its ports.
+    async fn has_exited(&self, member: &Member) -> bool {
+        let Ok(transport) = self.transport() else { return false };
+        let connect = async |addr: SocketAddr| {
+            let connected = timeout(CALL_WITHIN, transport.config().network.connect(addr)).await;
+            connected.ok().map(|it| it.map(drop).map_err(|error| error.kind()))
+        };
+        // A firewall or a proxy can refuse for a node that runs.
+        if let Some(http) = member.meta.http_addr.filter(|it| it.ip() == member.addr().ip())
+            && connect(http).await == Some(Ok(()))
+        {
+            return false;
+        }
+        connect(member.addr()).await == Some(Err(ErrorKind::ConnectionRefused))
+    }
+
+    /// Takes the newest record of all members.
+    #[purlin_macros::compiled_once]
+    async fn fetch_record(&self) -> Result<(), String> {
+        let Ok(rpc) = self.rpc() else { return Ok(()) };
         let (deadline, mut has_members) = (Instant::now() + RECONNECT_WITHIN, false);
         while Instant::now() < deadline {
-            let text = own().encode();
-            let replies = rpc.multi_call(&Selector::all(), EXCHANGE, &text, CALL_WITHIN).await;
+            let own = self.restoring().0.record.borrow().encode();
+            let replies = rpc.multi_call(&Selector::all(), EXCHANGE, &own, CALL_WITHIN).await;
+            // A node that was frozen loses its members for a moment.
             has_members |= !replies.is_empty();
-            let theirs = replies.into_iter().filter_map(|(_, reply)| match reply {
-                // An earlier release has no record.
-                Err(MemberCallError::Call(CallError::NoMethod(_))) => Some(Record::default()),
-                reply => Record::decode(&reply.ok()?),
-            });
-            match theirs.max_by_key(|it| it.version) {
-                Some(theirs) => return Ok(own().merged_with(theirs)),
-                None if has_members => sleep(TICK).await,
-                None => return Ok(own()),
+            let mut is_answered = !has_members;
+            for (_, reply) in replies {
+                match reply {
+                    Ok(theirs) => self.accept(&theirs).await?,
+                    // An earlier release has no record.
+                    Err(MemberCallError::Call(CallError::NoMethod(_))) => {}
+                    Err(_) => continue,
+                }
+                is_answered = true;
             }
+            if is_answered {
+                return Ok(());
+            }
+            sleep(RETRY_AFTER).await;
         }
-        Err("no other member answers, so another restore may have replaced this one")
+        Err("no other member answers, so another restore may be running".to_owned())
     }
 }

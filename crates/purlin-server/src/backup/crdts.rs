@@ -52,7 +52,13 @@ pub(super) async fn write(
             .get(name)
             .is_some_and(|it| matches!(it.state, State::Suspect | State::Down))
     };
-    if let Some(other) = record.importer.as_ref().and_then(|it| it.parse().ok()).filter(is_down) {
+    let view = node.cluster().view();
+    let members = Vec::from_iter(view.members.iter().filter(|it| it.state != State::Left));
+    let down = Vec::from_iter(members.iter().map(|it| it.name()).filter(|it| is_down(it)));
+    let importer = down.iter().find(|it| record.importer.as_deref() == Some(it.as_str()));
+    // Only a majority is sure to include a member that has the record of an earlier attempt.
+    let without_majority = down.first().filter(|_| down.len() * 2 >= members.len());
+    if let Some(other) = importer.or(without_majority) {
         let why = format!(
             "{other} is down and may have restored them, so counters and texts could double: start {other}, or run `purlin forget {other}` and wipe its disk"
         );

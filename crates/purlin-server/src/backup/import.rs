@@ -31,20 +31,28 @@ pub(crate) async fn begin(
     pauses: bool,
 ) -> Result<RestoreReport, Problem> {
     let (node, summary) = (host.node(), &request.summary);
+    // Ids that differ only after `#` belong to two commands of one restore.
+    let continues = |record: &restoring::Record| {
+        id.is_some_and(|id| record.id.split('#').next() == id.split('#').next())
+            && !record.is_paused
+    };
+    // Only a restore of everything may replace the record, because that keeps its parts closed.
+    let may_replace = id.is_some() && request.overwrite && selection.is_all();
+    if let Some(record) = node.host().restoring().unfinished().filter(continues) {
+        check_embedded(node, &record, summary)?;
+    }
+    let version = state::take_over(node, |it| continues(it) || may_replace).await?;
+    let me = Some(node.id().name.to_string());
     let paused = node.host().restoring().unfinished().filter(|it| pauses && it.is_paused);
     let lost = loss::lost(node).await;
     let filled = loss::filled(node, lost.clone(), summary, &selection).await?;
     let record = match (node.host().restoring().unfinished(), id) {
-        // Ids that differ only after `#` belong to two commands of one restore.
-        (Some(record), Some(id))
-            if record.id.split('#').next() == id.split('#').next() && !record.is_paused =>
-        {
-            restoring::Record { id: id.to_owned(), ..record }
+        (Some(record), Some(id)) if continues(&record) => {
+            let is_lost = record.node != me && is_embedded(node, &record, summary);
+            let pages_done = if is_lost { 0 } else { record.pages_done };
+            restoring::Record { id: id.to_owned(), node: me, pages_done, ..record }
         }
-        // Only a restore of everything may replace the record, because that keeps its parts closed.
-        (Some(record), Some(_))
-            if paused.is_none() && (!request.overwrite || !selection.is_all()) =>
-        {
+        (Some(record), Some(_)) if paused.is_none() && !may_replace => {
             return Err(state::unfinished(StatusCode::CONFLICT, record.explain()));
         }
         _ => {
@@ -64,6 +72,7 @@ pub(crate) async fn begin(
             restoring::Record {
                 id: id.to_owned(),
                 description,
+                node: me,
                 selected: selection.only.clone(),
                 held: paused.map(|it| it.held.unwrap_or(it.pending).widened(&selection)),
                 pending: selection,
@@ -75,7 +84,9 @@ pub(crate) async fn begin(
         }
     };
     let is_new = node.host().restoring().unfinished().is_none();
-    let unaware = state::record(node, record.clone()).await?;
+    let served = node.host().restoring().serve_command(&record.id).await;
+    let _permit = served.map_err(|why| state::unfinished(StatusCode::CONFLICT, why))?;
+    let unaware = state::replace(node, version, record.clone()).await?;
     // A cron tick or a client may have written a job since the check, and its id would be one of the backup's.
     if is_new
         && !request.overwrite
@@ -90,6 +101,44 @@ pub(crate) async fn begin(
     }
     loss::accept(node, record.clone(), &filled).await?;
     Ok(RestoreReport { state: Some(RestoreState::of(record)), unaware, ..RestoreReport::default() })
+}
+
+/// Whether the unfinished `restore` writes to a store that no other node shares.
+#[cfg_attr(
+    not(any(feature = "work", feature = "tables")),
+    expect(unused_variables, reason = "no store is embedded")
+)]
+fn is_embedded(node: &purlin::Node, restore: &restoring::Record, summary: &BackupSummary) -> bool {
+    // `skip` also has the failed parts that are open.
+    let pending = Selection { only: restore.pending.only.clone(), skip: Vec::new() };
+    #[cfg(feature = "work")]
+    if summary.counts.jobs > 0 && pending.has(contents::JOBS) && super::jobs::is_embedded(node) {
+        return true;
+    }
+    #[cfg(feature = "tables")]
+    if summary.parts.iter().any(|it| it == "tables") && pending.may_have("tables/") {
+        let tables = node.host().get::<purlin::tables::TablesCapability>();
+        return tables.is_ok_and(|it| it.tables().store() == "embedded");
+    }
+    false
+}
+
+/// Refuses to continue `restore` if another member has its first part in an embedded store. Both would run the jobs.
+fn check_embedded(
+    node: &purlin::Node,
+    restore: &restoring::Record,
+    summary: &BackupSummary,
+) -> Result<(), Problem> {
+    let member = restore.node.as_deref().and_then(|it| node.host().restore_member(it));
+    match member.map(|it| it.id.name).filter(|it| *it != node.id().name) {
+        Some(other) if is_embedded(node, restore, summary) => Err(refusal(
+            "partial_node",
+            format!(
+                "the restore has begun in the embedded stores of {other}: repeat it through that node, or run `purlin forget {other}` and wipe its disk"
+            ),
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Returns the entries of [`restoring::Record::restored_at`] for a restore that begins at `now_us`.

@@ -116,6 +116,10 @@ pub(super) async fn find_stale(
     }
 }
 
+pub(super) fn is_embedded(node: &Node) -> bool {
+    node.host().get::<WorkCapability>().is_ok_and(|it| it.parts().1 == WorkStore::Embedded)
+}
+
 /// Whether `node` has jobs that no other node has.
 pub(super) async fn has_embedded(node: &Node) -> bool {
     let Some(work) = node.jobs_if_used().await else { return false };

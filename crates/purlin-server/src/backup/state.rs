@@ -4,8 +4,7 @@ use axum::http::{StatusCode, Uri};
 use purlin::{
     Node,
     host::{
-        BoxFuture,
-        restoring::{Mark, Record, exempt},
+        restoring::{Mark, Permit, Record},
         selection::Selection,
     },
 };
@@ -23,6 +22,8 @@ use super::{
 use crate::access::query_pairs;
 
 const PIPELINES: &str = "pipelines";
+const REPLACED: &str =
+    "this restore was abandoned, or another has replaced it, or its node has restarted";
 
 /// An unfinished restore. Until it ends, its parts refuse clients and their background work waits.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -71,25 +72,47 @@ pub(crate) fn selection(node: &Node, params: &Params) -> Result<Selection, Probl
 
 /// Stores `record` on all members. Returns those that cannot follow it.
 pub(super) async fn record(node: &Node, record: Record) -> Result<Vec<String>, Problem> {
-    node.host().record_restore(record).await.map_err(|why| {
-        Problem::new(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "not_recorded",
-            "The restore is not recorded",
-            why,
-        )
-    })
+    node.host().record_restore(record).await.map_err(not_recorded)
+}
+
+/// Stops the command of the unfinished restore if `takes_over` accepts its record. Returns the version for [`replace`].
+pub(super) async fn take_over(
+    node: &Node,
+    takes_over: impl FnOnce(&Record) -> bool,
+) -> Result<u64, Problem> {
+    let version = node.host().take_over_restore(takes_over).await;
+    version.map_err(|why| unfinished(StatusCode::CONFLICT, why))
+}
+
+/// As [`record`], but fails if another command has changed the record since [`take_over`] returned `version`.
+pub(super) async fn replace(
+    node: &Node,
+    version: u64,
+    record: Record,
+) -> Result<Vec<String>, Problem> {
+    node.host().replace_restore(Record { version, ..record }).await.map_err(not_recorded)
+}
+
+fn not_recorded(why: String) -> Problem {
+    Problem::new(
+        StatusCode::SERVICE_UNAVAILABLE,
+        "not_recorded",
+        "The restore is not recorded",
+        why,
+    )
 }
 
 /// Records the progress of the unfinished restore.
 pub(crate) async fn update(node: &Node, state: RestoreState) -> Result<(), Problem> {
     let RestoreState { id, only, skip, pages_done, is_paused, holds_work, .. } = state;
-    let (before, pending) = (current(node, Some(&id))?, Selection { only, skip });
+    let _permit = permit(node, &id).await?;
+    let (before, pending) = (current(node)?, Selection { only, skip });
     // The first update has all selected parts.
     let held = holds_work.then(|| before.held.clone().unwrap_or_else(|| pending.clone()));
     let held = held.map(with_pipelines);
     let pending = held.clone().filter(|_| is_paused).unwrap_or(pending);
     let mut next = Record { pending, pages_done, is_paused, held, ..before.clone() };
+    next.node.take_if(|_| is_paused);
     mark_pipelines(node, &before, &mut next);
     record(node, next).await.map(drop)
 }
@@ -110,14 +133,31 @@ fn with_pipelines(mut held: Selection) -> Selection {
     held
 }
 
-/// Ends the unfinished restore, and returns its last state. If none is running, it lets the lost stores begin empty.
-pub(crate) async fn end(
-    node: &Node,
-    id: Option<&str>,
-    if_paused: bool,
-) -> Result<RestoreState, Problem> {
-    let (is_abandoned, known) = (id.is_none() && !if_paused, node.host().restoring().unfinished());
-    if is_abandoned && known.as_ref().is_none_or(|it| it.is_paused) {
+/// Ends the restore of the command `id`, and returns its last state.
+pub(crate) async fn finish(node: &Node, id: &str) -> Result<RestoreState, Problem> {
+    let _permit = permit(node, id).await?;
+    let (before, mut next) = (current(node)?, Record::default());
+    mark_pipelines(node, &before, &mut next);
+    record(node, next).await.map(|_| RestoreState::of(before))
+}
+
+/// Ends the pause of a complete restore, and returns its last state. With an `id`, it must be the restore of that command.
+pub(crate) async fn resume(node: &Node, id: Option<&str>) -> Result<RestoreState, Problem> {
+    let version = take_over(node, |_| false).await?;
+    let before = current(node)?;
+    if id.is_some_and(|id| before.id != id) {
+        return Err(no_restore(REPLACED));
+    } else if !before.is_paused {
+        return Err(unfinished(StatusCode::CONFLICT, before.explain()));
+    }
+    replace(node, version, Record::default()).await.map(|_| RestoreState::of(before))
+}
+
+/// Opens the parts of the unfinished restore, and returns its last state. If none is running, it lets the lost stores begin empty.
+pub(crate) async fn abandon(node: &Node) -> Result<RestoreState, Problem> {
+    let version = take_over(node, |_| true).await?;
+    let known = node.host().restoring().unfinished();
+    if known.as_ref().is_none_or(|it| it.is_paused) {
         let lost = loss::lost(node).await;
         loss::check_members(node, &lost).await?;
         loss::accept(node, known.unwrap_or_default(), &lost).await?;
@@ -126,42 +166,39 @@ pub(crate) async fn end(
             return Ok(RestoreState { only, ..RestoreState::default() });
         }
     }
-    let before = current(node, id)?;
-    if (if_paused && !before.is_paused) || (is_abandoned && before.is_paused) {
+    let before = current(node)?;
+    if before.is_paused {
         return Err(unfinished(StatusCode::CONFLICT, before.explain()));
     }
     // The original cluster may still run the jobs, so an abandoned restore stays paused.
-    let mut next = match before.held.clone().filter(|_| id.is_none() && !before.is_paused) {
-        Some(pending) => Record { pending, is_paused: true, ..before.clone() },
+    let next = match before.held.clone() {
+        Some(pending) => Record { pending, is_paused: true, node: None, ..before.clone() },
         None => Record::default(),
     };
-    if id.is_some() {
-        mark_pipelines(node, &before, &mut next);
-    }
-    record(node, next).await.map(|_| RestoreState::of(before))
+    replace(node, version, next).await.map(|_| RestoreState::of(before))
 }
 
-fn current(node: &Node, id: Option<&str>) -> Result<Record, Problem> {
-    let record = node.host().restoring().unfinished().filter(|it| id.is_none_or(|id| it.id == id));
-    let detail = match id {
-        Some(_) => "this restore was abandoned, or another has replaced it",
-        None => "no restore is unfinished or paused",
-    };
-    record.ok_or_else(|| no_restore(detail))
+fn current(node: &Node) -> Result<Record, Problem> {
+    let record = node.host().restoring().unfinished();
+    record.ok_or_else(|| no_restore("no restore is unfinished or paused"))
 }
 
 fn no_restore(detail: &str) -> Problem {
     Problem::new(StatusCode::CONFLICT, "no_restore", "There is no such restore", detail)
 }
 
-/// Runs a `request` of a restore, which may use the closed stores, unless another command has taken the restore over.
-pub(crate) async fn unless_taken_over<T>(
-    node: &Node,
-    id: Option<&str>,
-    request: BoxFuture<'_, Result<T, Problem>>,
-) -> Result<T, Problem> {
-    let stopped = |why| no_restore(why).with_outcome(Outcome::Unknown, &Advice::GiveUp);
-    node.host().unless_taken_over(id, exempt(request)).await.map_err(stopped)?
+/// Returns the right to write for the command `id`, unless another command has taken its restore over.
+pub(crate) async fn permit<'a>(node: &'a Node, id: &str) -> Result<Permit<'a>, Problem> {
+    let restoring = node.host().restoring();
+    restoring.permit(id).await.ok_or_else(|| {
+        let serving = restoring.unfinished().filter(|it| it.id == id).and_then(|it| it.node);
+        match serving.filter(|it| it != node.id().name.as_str()) {
+            Some(other) => no_restore(&format!(
+                "this restore runs through {other}: send all its requests to one node, not to a load balancer"
+            )),
+            None => no_restore(REPLACED),
+        }
+    })
 }
 
 pub(super) fn unfinished(status: StatusCode, detail: String) -> Problem {

@@ -10,7 +10,7 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use futures_util::{StreamExt as _, TryFutureExt as _};
-use purlin::host::restoring::exempt;
+use purlin::host::{BoxFuture, restoring::exempt};
 use purlin_core::{Advice, Outcome};
 use purlin_route::{
     JsonObject, Params, Problem,
@@ -57,7 +57,7 @@ async fn begin_restore(
         (state::selection(app.host.node(), &params)?, params.get("id").filter(|it| !it.is_empty()));
     let pauses = params.flag("paused")?.unwrap_or(false);
     let begun = Box::pin(import::begin(&app.host, &request, selection, id, pauses));
-    let report = state::unless_taken_over(app.host.node(), None, begun).await?;
+    let report = exempt(begun).await?;
     tracing::info!(contents = %request.summary.counts, request.overwrite, "restoring a backup");
     Ok(Json(report))
 }
@@ -67,10 +67,7 @@ async fn record_restore(
     body: JsonObject,
 ) -> Result<Json<RestoreState>, Problem> {
     let state: RestoreState = body.read("the state that /v1/restore has returned")?;
-    let node = app.host.node();
-    state::unless_taken_over(node, None, Box::pin(state::update(node, state.clone())))
-        .await
-        .map(|()| Json(state))
+    Box::pin(state::update(app.host.node(), state.clone())).await.map(|()| Json(state))
 }
 
 async fn end_restore(
@@ -78,8 +75,13 @@ async fn end_restore(
     params: Params,
 ) -> Result<Json<RestoreState>, Problem> {
     let if_paused = params.flag("if_paused")?.unwrap_or(false);
-    let (node, id) = (app.host.node(), params.get("id"));
-    state::unless_taken_over(node, None, Box::pin(state::end(node, id, if_paused))).await.map(Json)
+    let node = app.host.node();
+    let ended: BoxFuture<'_, _> = match (params.get("id"), if_paused) {
+        (id, true) => Box::pin(state::resume(node, id)),
+        (Some(id), false) => Box::pin(state::finish(node, id)),
+        (None, false) => Box::pin(state::abandon(node)),
+    };
+    exempt(ended).await.map(Json)
 }
 
 async fn restore_records(
@@ -105,7 +107,11 @@ async fn restore_records(
     if records.is_empty() {
         return Err(invalid("the body is empty".to_owned()));
     }
+    let _permit = match params.get("id") {
+        Some(id) => Some(state::permit(app.host.node(), id).await?),
+        None => None,
+    };
     let written = import::write(&app.host, records, gap.unwrap_or(0).into(), replace)
         .map_err(|problem| problem.with_outcome(Outcome::Unknown, &Advice::Retry));
-    state::unless_taken_over(app.host.node(), params.get("id"), Box::pin(written)).await.map(Json)
+    exempt(Box::pin(written)).await.map(Json)
 }

@@ -1,5 +1,7 @@
 //! Tests the conditions under which a node serves a backup, and what it refuses during a restore.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use purlin::{
     Node,
@@ -10,6 +12,7 @@ use purlin::{
 use purlin_server::{HttpConfig, Token, backup::Backup};
 use purlin_testkit::TestCluster;
 use reqwest::Method;
+use tokio::time::timeout;
 
 use crate::cluster::TOKEN;
 
@@ -87,12 +90,21 @@ async fn a_restore_refuses_the_lists_that_would_lack_its_parts_and_creates_no_sc
 
 #[tokio::test]
 async fn a_counter_is_not_restored_while_the_node_of_an_earlier_attempt_is_down() {
-    let cluster = TestCluster::start(2).await;
+    assert_counter_waits_for_n2(3, Some("n2")).await;
+}
+
+#[tokio::test]
+async fn a_counter_is_not_restored_without_a_majority_of_the_members() {
+    assert_counter_waits_for_n2(2, None).await;
+}
+
+async fn assert_counter_waits_for_n2(nodes: u32, importer: Option<&str>) {
+    let cluster = TestCluster::start(nodes).await;
     let node = &cluster.nodes[&1];
     node.crdt().add("visits", 7).unwrap();
     let backup = Backup::parse(send(node, Method::GET, "/v1/backup", Bytes::new()).await).unwrap();
     node.crdt().remove("visits").unwrap();
-    let interrupted = Record { importer: Some("n2".to_owned()), ..restore_of("crdts") };
+    let interrupted = Record { importer: importer.map(str::to_owned), ..restore_of("crdts") };
     node.host().record_restore(interrupted).await.unwrap();
     let repeat = async || {
         let report = send(node, Method::POST, "/v1/restore/records", backup.data[0].clone()).await;
@@ -107,4 +119,32 @@ async fn a_counter_is_not_restored_while_the_node_of_an_earlier_attempt_is_down(
     cluster.heal();
     cluster.until_converged().await;
     assert_eq!(repeat().await, (false, Some(7)));
+}
+
+#[tokio::test]
+async fn a_takeover_waits_for_the_request_of_the_earlier_command_and_refuses_its_next() {
+    let cluster = TestCluster::start(2).await;
+    let (first, second) = (cluster.nodes[&1].host(), cluster.nodes[&2].host());
+    let request = first.restoring().serve_command("1").await.unwrap();
+    first
+        .record_restore(Record { node: Some("n1".to_owned()), ..restore_of("keys") })
+        .await
+        .unwrap();
+    let mut takeover = Box::pin(second.take_over_restore(|_| true));
+    assert!(timeout(Duration::from_millis(500), &mut takeover).await.is_err());
+    drop(request);
+    takeover.await.unwrap();
+    assert!(first.restoring().permit("1").await.is_none());
+}
+
+#[tokio::test]
+async fn a_restore_does_not_begin_if_another_has_run_since_its_checks() {
+    let cluster = TestCluster::start(2).await;
+    let (late, other) = (cluster.nodes[&1].host(), cluster.nodes[&2].host());
+    let version = late.take_over_restore(|_| true).await.unwrap();
+    for record in [restore_of("keys"), Record::default()] {
+        other.record_restore(record).await.unwrap();
+    }
+    late.replace_restore(Record { version, ..restore_of("keys") }).await.unwrap_err();
+    assert_eq!((late.restoring().unfinished(), other.restoring().unfinished()), (None, None));
 }

@@ -10,6 +10,7 @@ use purlin::{
     events::{Expected, NewEvent, Query},
     host::{
         contents::{Contents, Edit},
+        restoring::Record,
         selection::Selection,
     },
     tables::{Definition, Json, Table, TableError, Transaction, read_backup_page},
@@ -227,4 +228,29 @@ fn a_backup_of_a_table_and_the_jobs_has_the_jobs_that_wait_in_the_outbox() {
     };
     let parts = world.on("a", parts).unwrap();
     assert_eq!(parts, [vec!["tables/_outbox", "tables/counts"], vec!["tables/counts"]]);
+}
+
+#[test]
+fn the_restored_rows_of_an_outbox_are_delivered_before_the_newer_ones() {
+    let mut world = counting(1, "counts");
+    let restore = async |node: Node| {
+        // It holds the deliveries, and closes no store.
+        let (id, merged) = ("1".to_owned(), vec!["tables".to_owned()]);
+        let paused = Record { id, merged, is_paused: true, ..Record::default() };
+        node.host().record_restore(paused).await.unwrap();
+        count(&node, "counts", false).await.unwrap();
+        let selection = Selection::parse(Some("tables/_outbox"), None).unwrap();
+        let pages = selected_pages_of(&node, "tables", selection).await;
+        for _ in 0..2 {
+            count(&node, "counts", false).await.unwrap();
+        }
+        let (_, part) = node.host().backup_parts().into_iter().find(|it| it.0 == "tables").unwrap();
+        for page in pages {
+            part.restore(node.host(), page).await.unwrap();
+        }
+        node.host().record_restore(Record::default()).await.unwrap();
+    };
+    world.on("a", restore).unwrap();
+    wait(&mut world, secs(15));
+    assert_eq!(assert_delivered(&mut world, "b", "counts"), 3);
 }

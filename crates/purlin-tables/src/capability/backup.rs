@@ -28,7 +28,7 @@ use crate::{
     definition::{as_shard, is_group},
     limits::{PAGE_ROWS_MAX, TTL_MAX},
     machine::{Changes, Command, Header, Question, Schema, Time, encode},
-    outbox::OUTBOX,
+    outbox::{OUTBOX, requeue_after},
     store::{Freshness, Group},
 };
 
@@ -329,6 +329,11 @@ async fn restore(tables: &Tables, group: &str, piece: Piece) -> Result<(), Table
             for part in Vec::from_iter(parts) {
                 tables.transact(|tx| write_rows(tx, opened, part)).await?;
             }
+            let is_merged = tables.restoring().is_merged("tables");
+            for outbox in opened.values().filter(|it| is_merged && it.schema.is_beside(OUTBOX)) {
+                let last = rows.iter().rfind(|it| it.table == outbox.name());
+                Box::pin(requeue_after(outbox, last.map_or("", |it| &it.json))).await?;
+            }
         }
         Piece::Tail(piece) => Box::pin(piece.restore(tables)).await?,
         Piece::Types(table, types) => {
@@ -354,6 +359,7 @@ async fn write_rows(
         let put = || table.put(&json).version(*version);
         match ttl_ms {
             _ if *version == 0 => tx.delete(table, &json)?,
+            _ if tx.lowers_fence(table, &json).await? => {}
             Some(ms) => {
                 tx.write(put().ttl(Duration::from_millis(*ms.max(&1)).min(TTL_MAX))).await?
             }

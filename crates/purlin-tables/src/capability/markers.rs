@@ -1,6 +1,5 @@
 //! The records by which sinks and projections know what they have written to a table. A restore of the table outdates them.
 
-use purlin_host::{restoring::Record, selection::Selection};
 use serde::Deserialize;
 
 use crate::{Json, Table, TableError, Tables, Transaction, limits::TTL_MAX};
@@ -23,9 +22,6 @@ struct Marker {
 pub(super) async fn delete(tables: &Tables, restored: &[Table<Json>]) -> Result<(), TableError> {
     let Some(first) = restored.first() else { return Ok(()) };
     let Some(markers) = &first.find_beside(MARKERS).await? else { return Ok(()) };
-    if tables.restoring().unfinished().is_some_and(|it| are_restored(it, markers.name())) {
-        return Ok(());
-    }
     let stale_id = |row: &Json| {
         let Marker { id, table } = serde_json::from_str(row.as_str()).ok()?;
         let has = |name: &str| {
@@ -48,15 +44,6 @@ pub(super) async fn delete(tables: &Tables, restored: &[Table<Json>]) -> Result<
         let Some(next) = page.next else { return Ok(()) };
         query = markers.query().limit(PAGE_ROWS).after(&next);
     }
-}
-
-/// Whether an earlier attempt of `restore` has written `markers`, and no sink can have added any for a failed table.
-fn are_restored(restore: Record, markers: &str) -> bool {
-    let (part, Record { selected, pending, merged, .. }) =
-        (super::parts::part_of(markers), restore);
-    !pending.has(&part)
-        && merged.iter().all(|it| it != "tables")
-        && Selection { only: selected, skip: pending.skip }.has(&part)
 }
 
 /// Makes the projections that own one of `restored` rebuild it. Its rows may be of two moments, which no checkpoint describes.
@@ -85,29 +72,5 @@ impl Table<Json> {
     #[must_use]
     pub fn restored_key(&self) -> String {
         format!("/restored/{}", self.name())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_repetition_of_a_closed_table_keeps_the_restored_markers() {
-        let keeps = |selected: &[&str], pending, merged: &[&str]| {
-            let list = |all: &[&str]| Vec::from_iter(all.iter().map(|it| (*it).to_owned()));
-            let pending = Selection::parse(pending, None).unwrap();
-            let restore = Record {
-                selected: list(selected),
-                pending,
-                merged: list(merged),
-                ..Record::default()
-            };
-            are_restored(restore, MARKERS)
-        };
-        assert!(keeps(&[], Some("tables/view"), &[]));
-        assert!(!keeps(&[], None, &[]));
-        assert!(!keeps(&["tables/view"], Some("tables/view"), &[]));
-        assert!(!keeps(&[], Some("tables/view"), &["tables"]));
     }
 }

@@ -147,6 +147,29 @@ async fn read(outbox: &Table<Json>) -> Result<BTreeMap<String, Vec<OutboxRow>>, 
     Ok(lanes)
 }
 
+/// Writes the rows that are newer than the row `restored` again, so that they are delivered after it.
+pub(crate) async fn requeue_after(outbox: &Table<Json>, restored: &str) -> Result<(), TableError> {
+    let last = parse(&Json::parse(restored)?).id;
+    for (_, mut rows) in read(outbox).await?.into_iter().filter(|(to, _)| !to.is_empty()) {
+        rows.retain(|it| it.id > last);
+        // The rows of a commit get their revisions in the order of their ids.
+        let mut bytes = 0;
+        let is_one_commit = |earlier: &OutboxRow, next: &OutboxRow| {
+            bytes += earlier.item.as_str().len() + BATCH_BYTES_MAX / BATCH_ROWS_MAX;
+            let fits = earlier.id < next.id && bytes <= BATCH_BYTES_MAX;
+            bytes = if fits { bytes } else { 0 };
+            fits
+        };
+        for batch in Vec::from_iter(rows.chunk_by(is_one_commit)) {
+            let put = |tx: Transaction| async move {
+                batch.iter().try_for_each(|row| tx.put(outbox, &row.to_json()?))
+            };
+            run(Transaction::WITHIN, put).await?;
+        }
+    }
+    Ok(())
+}
+
 async fn deliver(outbox: &Table<Json>, to: &str, mut rows: &[OutboxRow]) -> Result<(), TableError> {
     let mut waits = None;
     while !rows.is_empty() {

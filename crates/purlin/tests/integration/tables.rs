@@ -364,6 +364,24 @@ async fn a_projection_rebuilds_the_tables_that_a_restore_has_overwritten() {
 }
 
 #[tokio::test]
+async fn a_restore_lowers_no_fencing_token() {
+    use futures_util::TryStreamExt as _;
+
+    let (_dir, node, users) = with_users().await;
+    let (tables, host) = (node.tables(), node.host());
+    let fence =
+        async |token| tables.transact(async |tx| tx.fence(&users, "importer", token).await).await;
+    fence(2).await.unwrap();
+    let (_, part) = host.backup_parts().into_iter().find(|it| it.0 == "tables").unwrap();
+    let pages: Vec<_> = part.export(host).try_collect().await.unwrap();
+    fence(4).await.unwrap();
+    for page in pages {
+        part.restore(host, page).await.unwrap();
+    }
+    assert!(matches!(fence(2).await, Err(TableError::Fenced { newest: 4, .. })));
+}
+
+#[tokio::test]
 async fn a_plain_write_of_a_row_that_its_transaction_has_read_is_refused() {
     let (_dir, node, users) = with_users().await;
     let (tables, before) = (node.tables(), users.get(&1).await.unwrap());
