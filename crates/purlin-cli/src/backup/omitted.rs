@@ -13,6 +13,7 @@ use purlin_server::backup::Backup;
 use super::upload::PIPELINES;
 
 const OUTBOX: &str = "_outbox";
+const FENCES: &str = "_fences";
 
 /// Returns the selection that `backup` was taken with.
 pub(super) fn limits(backup: &Backup) -> Selection {
@@ -38,7 +39,7 @@ pub(super) fn narrowed(targets: &Selection, limits: &Selection, contents: &Conte
     narrow
 }
 
-/// Whether [`skipped`], [`outboxes`], [`senders`] and [`subscriptions`] can find anything. They need a further pass over the file.
+/// Whether [`skipped`], [`outboxes`], [`fences`], [`senders`] and [`subscriptions`] can find anything. They need a further pass over the file.
 pub(super) fn needs_check(selection: &Selection) -> bool {
     selection.skip.iter().any(|it| is_named_by_user(it))
         || selection.only.iter().any(|it| it.starts_with("tables/"))
@@ -109,34 +110,48 @@ pub(super) fn mistyped(selection: &Selection, included: &Contents) -> Vec<String
     selection.skip.iter().filter(|it| is_named_by_user(it)).filter_map(describe).collect()
 }
 
+/// Lists the parts of `all` that are Purlin's own table `name`, in a group that has a table which `is_wanted`.
+fn beside<'a>(
+    name: &str,
+    all: &'a Contents,
+    is_wanted: impl Fn(&String) -> bool,
+) -> Vec<&'a String> {
+    let is_needed = |part: &&String| {
+        part.strip_suffix(name).filter(|it| it.ends_with(['/', '.'])).is_some_and(|start| {
+            let is_beside =
+                |it: &&String| it.strip_prefix(start).is_some_and(|it| !it.contains('.'));
+            !is_wanted(part) && all.0.keys().filter(is_beside).any(&is_wanted)
+        })
+    };
+    all.0.keys().filter(is_needed).collect()
+}
+
 /// Returns the further parts of `all` that have the markers of a sink, for one of the tables in `parts`.
 pub(super) fn markers_beside(parts: &[String], all: &Contents) -> Vec<String> {
-    let is_needed = |part: &&String| {
-        let start =
-            part.strip_suffix(purlin::tables::MARKERS).filter(|it| it.ends_with(['/', '.']));
-        let is_beside = |it: &String| {
-            start.and_then(|start| it.strip_prefix(start)).is_some_and(|it| !it.contains('.'))
-        };
-        parts.iter().any(is_beside) && !parts.contains(part)
+    beside(purlin::tables::MARKERS, all, |it| parts.contains(it)).into_iter().cloned().collect()
+}
+
+/// Describes the fencing tokens that `selection` leaves out, although it has a table beside them.
+pub(super) fn fences(selection: &Selection, all: &Contents) -> Vec<String> {
+    let omitted = beside(FENCES, all, |it| selection.has(it)).into_iter();
+    let describe = |part| {
+        format!(
+            "{part} is not restored: in a new cluster, select it too, or an earlier holder of a lock can write until a later one has"
+        )
     };
-    all.0.keys().filter(is_needed).cloned().collect()
+    omitted.filter(|it| !selection.skips(it)).map(describe).collect()
 }
 
 /// Describes each outbox with rows that `selection` leaves out, although it has a table beside it.
 pub(super) fn outboxes(selection: &Selection, all: &Contents) -> Vec<String> {
-    let describe = |(part, tally): (&String, &Tally)| {
-        let start = part.strip_suffix(OUTBOX).filter(|it| it.ends_with(['/', '.']))?;
-        let rows = *tally.counts.get("row").filter(|it| **it > 0)?;
-        let is_beside = |it: &&String| it.strip_prefix(start).is_some_and(|it| !it.contains('.'));
-        let is_needed = all.0.keys().filter(is_beside).any(|it| selection.has(it));
-        (is_needed && !selection.has(part) && !selection.skips(part)).then(|| {
-            format!(
-                "the last transactions have {} in {part}, which is not selected: restore it to deliver their jobs and events",
-                count(rows, "row")
-            )
-        })
+    let describe = |part: &String| {
+        let rows = count(*all.0[part].counts.get("row").filter(|it| **it > 0)?, "row");
+        Some(format!(
+            "the last transactions have {rows} in {part}, which is not selected: restore it to deliver their jobs and events"
+        ))
     };
-    all.0.iter().filter_map(describe).collect()
+    let omitted = beside(OUTBOX, all, |it| selection.has(it)).into_iter();
+    omitted.filter(|it| !selection.skips(it)).filter_map(describe).collect()
 }
 
 #[cfg(test)]
@@ -191,6 +206,16 @@ mod tests {
         assert!(note("jobs").unwrap().contains("--only events/shop --overwrite"));
         assert_eq!([note("jobs,events"), note("keys")], [None, None]);
         assert!(subscriptions(&Selection::parse(None, Some("events")).unwrap(), &all).is_some());
+    }
+
+    #[test]
+    fn fencing_tokens_are_named_if_only_a_table_beside_them_is_selected() {
+        let mut all = Contents::default();
+        for table in ["users", "_fences", "shop.orders"] {
+            all.of(&format!("tables/{table}"));
+        }
+        let notes = |only| fences(&Selection::parse(Some(only), None).unwrap(), &all).len();
+        assert_eq!(["tables/users", "tables/shop.orders", "tables"].map(notes), [1, 0, 0]);
     }
 
     #[test]

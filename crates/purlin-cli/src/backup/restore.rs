@@ -180,6 +180,7 @@ impl Plan {
             let all = input.verify(&Edit::default(), |it| progress.inc(it)).map_err(unusable)?;
             check_selected(omitted::skipped(&selection, &all), &all, &path)?;
             notes = omitted::outboxes(&selection, &all.contents);
+            notes.extend(omitted::fences(&selection, &all.contents));
             notes.extend(omitted::senders(&selection, &all.contents));
             notes.extend(omitted::subscriptions(&selection, &all.contents));
         }

@@ -230,27 +230,47 @@ fn a_backup_of_a_table_and_the_jobs_has_the_jobs_that_wait_in_the_outbox() {
     assert_eq!(parts, [vec!["tables/_outbox", "tables/counts"], vec!["tables/counts"]]);
 }
 
-#[test]
-fn the_restored_rows_of_an_outbox_are_delivered_before_the_newer_ones() {
-    let mut world = counting(1, "counts");
-    let restore = async |node: Node| {
-        // It holds the deliveries, and closes no store.
-        let (id, merged) = ("1".to_owned(), vec!["tables".to_owned()]);
-        let paused = Record { id, merged, is_paused: true, ..Record::default() };
-        node.host().record_restore(paused).await.unwrap();
-        count(&node, "counts", false).await.unwrap();
-        let selection = Selection::parse(Some("tables/_outbox"), None).unwrap();
-        let pages = selected_pages_of(&node, "tables", selection).await;
-        for _ in 0..2 {
-            count(&node, "counts", false).await.unwrap();
+/// Counts on the hosts `before`, takes a backup of the outbox, counts on the hosts `after`, and restores the backup.
+/// No row is delivered meanwhile.
+fn restore_outbox_between(world: &mut World, before: &[&str], after: &[&str]) {
+    let record = |world: &mut World, record: Record| {
+        world.on("a", async move |node| node.host().record_restore(record).await).unwrap().unwrap();
+    };
+    let count_on = |world: &mut World, hosts: &[&str]| {
+        for host in hosts {
+            world.on(host, async |node| count(&node, "counts", false).await).unwrap().unwrap();
         }
+    };
+    let (id, merged) = ("1".to_owned(), vec!["tables".to_owned()]);
+    record(world, Record { id, merged, is_paused: true, ..Record::default() });
+    count_on(world, before);
+    let selection = Selection::parse(Some("tables/_outbox"), None).unwrap();
+    let pages = world
+        .on("a", async move |node| selected_pages_of(&node, "tables", selection).await)
+        .unwrap();
+    count_on(world, after);
+    let restore = async move |node: Node| {
         let (_, part) = node.host().backup_parts().into_iter().find(|it| it.0 == "tables").unwrap();
         for page in pages {
             part.restore(node.host(), page).await.unwrap();
         }
-        node.host().record_restore(Record::default()).await.unwrap();
     };
     world.on("a", restore).unwrap();
-    wait(&mut world, secs(15));
+    record(world, Record::default());
+    wait(world, secs(15));
+}
+
+#[test]
+fn the_restored_rows_of_an_outbox_are_delivered_before_the_newer_ones() {
+    let mut world = counting(1, "counts");
+    restore_outbox_between(&mut world, &["a"], &["b", "a"]);
     assert_eq!(assert_delivered(&mut world, "b", "counts"), 3);
+}
+
+#[test]
+fn a_restored_outbox_keeps_the_order_of_commits_whatever_the_clocks_of_their_writers() {
+    let mut world = counting(1, "counts");
+    world.skew("b", secs(5));
+    restore_outbox_between(&mut world, &["b", "a", "b", "c"], &[]);
+    assert_eq!(assert_delivered(&mut world, "b", "counts"), 4);
 }

@@ -37,6 +37,8 @@ pub(super) const FORMAT: u32 = 1;
 pub(super) const REVISION_GAP: u64 = 1 << 36;
 /// A transaction of a restore ends with the row that reaches this size.
 const RESTORE_BYTES: usize = 256 << 10;
+/// An outbox is read whole, and exported in pages of this size.
+const OUTBOX_PAGE_BYTES: usize = 1 << 20;
 /// How long a restore waits for each table's indexes. Longer builds continue in the background.
 const INDEXES_WITHIN: Duration = Duration::from_secs(5);
 
@@ -60,6 +62,12 @@ pub(super) struct Saved {
     pub(super) ttl_ms: Option<u64>,
 }
 
+impl Saved {
+    fn is_of_outbox(&self) -> bool {
+        self.table.rsplit('.').next() == Some(OUTBOX)
+    }
+}
+
 /// The export of one group.
 struct Export {
     group: Arc<Group>,
@@ -69,7 +77,7 @@ struct Export {
     /// The changes up to `copied` are exported. Those up to `needed` come before the rows in `held`.
     copied: u64,
     needed: u64,
-    held: Vec<Saved>,
+    held: VecDeque<Saved>,
     /// The revision at which the export began.
     begun: u64,
     /// The tail that is being exported. Tails follow the last row.
@@ -125,7 +133,7 @@ impl Export {
                 at: (0, None),
                 copied: revision,
                 needed: revision,
-                held: Vec::new(),
+                held: VecDeque::new(),
                 begun: revision,
                 tail: None,
             },
@@ -150,14 +158,35 @@ impl Export {
             return Ok(Some(saved.collect()));
         }
         if !self.held.is_empty() {
-            return Ok(Some(std::mem::take(&mut self.held)));
+            let mut bytes = 0;
+            let fits = |it: &&Saved| {
+                bytes += it.json.len();
+                !it.is_of_outbox() || bytes <= OUTBOX_PAGE_BYTES
+            };
+            let count = self.held.iter().take(PAGE_ROWS_MAX).take_while(fits).count().max(1);
+            return Ok(Some(self.held.drain(..count).collect()));
         }
         let Some(schema) = self.schemas.get(self.at.0) else { return Ok(None) };
         let query = Table::<Json>::new(Arc::clone(&self.group), schema.clone())
             .query()
             .limit(PAGE_ROWS_MAX);
-        let select = crate::machine::Select { after: self.at.1.take(), ..query.first_page(false)? };
-        let page = query.fetch(select, Freshness::Monotonic).await?;
+        let first_page = query.first_page(false)?;
+        let fetch = |after| {
+            query
+                .fetch(crate::machine::Select { after, ..first_page.clone() }, Freshness::Monotonic)
+        };
+        let mut page = fetch(self.at.1.take()).await?;
+        // An outbox is delivered in the order of its commits, and a restore writes rows in the order of the backup.
+        if schema.is_beside(OUTBOX) {
+            while page.next.is_some()
+                && let later = fetch(page.next.clone()).await?
+                && later.revision == page.revision
+            {
+                page.rows.extend(later.rows);
+                page.next = later.next;
+            }
+            page.rows.sort_by_key(|row| Header::split(&row.stored).0.revision);
+        }
         self.held = page.rows.iter().map(|row| self.save(schema, &row.stored, page.time)).collect();
         (self.at, self.needed) =
             ((self.at.0 + usize::from(page.next.is_none()), page.next), page.revision);
@@ -321,18 +350,22 @@ async fn restore(tables: &Tables, group: &str, piece: Piece) -> Result<(), Table
                 bytes >= RESTORE_BYTES
             };
             let (parts, opened): (Vec<_>, _) = (rows.split_inclusive(is_full).collect(), &opened);
-            // A transaction has one tag.
+            // A transaction has one tag, and its rows get their revisions in the order of their keys.
             let is_sharded = as_shard(group).is_some();
-            let parts = parts
-                .into_iter()
-                .flat_map(|it| it.chunk_by(|a, b| !is_sharded || a.table == b.table));
+            let may_share = |a: &Saved, b: &Saved| match a.table == b.table {
+                true => !a.is_of_outbox() || a.json < b.json,
+                false => !is_sharded,
+            };
+            let parts = parts.into_iter().flat_map(|it| it.chunk_by(may_share));
             for part in Vec::from_iter(parts) {
                 tables.transact(|tx| write_rows(tx, opened, part)).await?;
             }
             let is_merged = tables.restoring().is_merged("tables");
             for outbox in opened.values().filter(|it| is_merged && it.schema.is_beside(OUTBOX)) {
-                let last = rows.iter().rfind(|it| it.table == outbox.name());
-                Box::pin(requeue_after(outbox, last.map_or("", |it| &it.json))).await?;
+                let own = rows.iter().filter(|it| it.table == outbox.name() && it.version > 0);
+                if let Some(newest) = own.map(|it| &it.json).max() {
+                    Box::pin(requeue_after(outbox, newest)).await?;
+                }
             }
         }
         Piece::Tail(piece) => Box::pin(piece.restore(tables)).await?,
