@@ -22,7 +22,7 @@ use purlin_core::watch;
 
 pub use self::marks::Mark;
 #[cfg(feature = "cluster")]
-pub use self::takeover::Permit;
+pub use self::takeover::{Permit, Takeover};
 use crate::{Alarm, selection::Selection};
 
 const FORMAT: &str = "1";

@@ -20,7 +20,7 @@ use purlin_core::{Fnv1a, NodeId, WallTime};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
-pub(crate) use self::relay::{relay, requeue_after};
+pub(crate) use self::relay::relay;
 use crate::{
     Json, StoreError, Table, TableError, Transaction,
     limits::{ROW_BYTES_MAX, check_size},
@@ -68,6 +68,9 @@ pub struct OutboxRow {
     /// The refusal of a dead letter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     error: Option<String>,
+    /// Whether a restore has written the row. It is then older than the other rows, although its revision is greater.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    restored: bool,
 }
 
 /// The result of delivering one row.
@@ -148,8 +151,13 @@ impl Transaction {
             // A node has no destinations while it stops.
             outboxes.destination(&to).map_err(StoreError::Unavailable)?;
             let id = outboxes.next_id(now);
-            let row =
-                OutboxRow { item: encode.into_inner()(id.clone()).await?, id, to, error: None };
+            let row = OutboxRow {
+                item: encode.into_inner()(id.clone()).await?,
+                id,
+                to,
+                error: None,
+                restored: false,
+            };
             check_size(
                 "the size of a job or an append in bytes",
                 row.item.as_str().len(),
@@ -178,6 +186,20 @@ impl OutboxJob for OutboxItem {
 }
 
 impl OutboxRow {
+    /// Returns `None` if `json` is no valid row.
+    pub(crate) fn mark_restored(json: &str) -> Option<String> {
+        serde_json::to_string(&Self { restored: true, ..serde_json::from_str(json).ok()? }).ok()
+    }
+
+    /// Returns a key that sorts rows in the order of their commits.
+    pub(crate) fn rank(json: &str, revision: u64) -> (bool, u64) {
+        let may_be_restored = json.contains(r#""restored":true"#);
+        (
+            !(may_be_restored && serde_json::from_str::<Self>(json).is_ok_and(|it| it.restored)),
+            revision,
+        )
+    }
+
     fn to_json(&self) -> Result<Json, TableError> {
         Json::parse(serde_json::to_string(self).expect("it has only texts and JSON"))
     }

@@ -37,7 +37,7 @@ use crate::{
 };
 
 /// The table with the greatest fencing token of each resource.
-const FENCES: &str = "_fences";
+pub(crate) const FENCES: &str = "_fences";
 /// What a read or a write adds to a commit apart from its key and row.
 const ITEM_BYTES: usize = 24;
 
@@ -241,20 +241,6 @@ impl Transaction {
             Some(newest) if newest == token => Ok(()),
             _ => self.put(&fences, &Json::from_value(&Fence { name, token })?),
         }
-    }
-
-    /// Whether `table` has the fencing tokens of its group, and `row` would lower one of them.
-    pub(crate) async fn lowers_fence(
-        &self,
-        table: &Table<Json>,
-        row: &Json,
-    ) -> Result<bool, TableError> {
-        let parse = |row: &Json| serde_json::from_str::<Fence>(row.as_str()).ok();
-        let Some(fence) = table.schema.is_beside(FENCES).then(|| parse(row)).flatten() else {
-            return Ok(false);
-        };
-        let newest = self.get(table, &Json::from_value(&fence.name)?).await?;
-        Ok(newest.as_ref().and_then(parse).is_some_and(|it| it.token > fence.token))
     }
 
     /// Refuses later writes to other tables than these. For Purlin's own crates.

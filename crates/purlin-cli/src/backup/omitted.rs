@@ -110,7 +110,7 @@ pub(super) fn mistyped(selection: &Selection, included: &Contents) -> Vec<String
     selection.skip.iter().filter(|it| is_named_by_user(it)).filter_map(describe).collect()
 }
 
-/// Lists the parts of `all` that are Purlin's own table `name`, in a group that has a table which `is_wanted`.
+/// Lists the parts of `all` that are Purlin's own table `name`, in a group that has a table for which `is_wanted` returns true.
 fn beside<'a>(
     name: &str,
     all: &'a Contents,
@@ -136,7 +136,7 @@ pub(super) fn fences(selection: &Selection, all: &Contents) -> Vec<String> {
     let omitted = beside(FENCES, all, |it| selection.has(it)).into_iter();
     let describe = |part| {
         format!(
-            "{part} is not restored: in a new cluster, select it too, or an earlier holder of a lock can write until a later one has"
+            "{part} is not restored: in a new cluster, select it too, or an earlier holder of a lock can write until a later holder has written"
         )
     };
     omitted.filter(|it| !selection.skips(it)).map(describe).collect()

@@ -344,13 +344,16 @@ async fn finish(upload: &mut Upload<'_>, backup: &Backup, targets: &Selection) -
     let mut failed =
         Vec::from_iter(upload.failed.keys().cloned().chain(refused.map(str::to_owned)));
     // The repetition of a table deletes the markers of its sinks, so it must restore those of the backup again.
-    failed.extend(omitted::markers_beside(&failed, &backup.contents));
+    let markers = omitted::markers_beside(&failed, &backup.contents);
+    failed.extend(markers.iter().cloned());
     let programs = &backup.programs;
     let pauses = upload.state.as_ref().is_some_and(|it| it.holds_work);
     let narrow = |state: &mut Option<RestoreState>, only: Vec<String>| {
         let Some(state) = state else { return };
         // Clients have used a merged part before, and the operator may have to correct its data.
-        let is_open = |part: &&String| state.merged.iter().any(|it| it == kind_of(part));
+        let is_open = |part: &&String| {
+            markers.contains(part) || state.merged.iter().any(|it| it == kind_of(part))
+        };
         state.skip = targets.skip.iter().chain(failed.iter().filter(is_open)).cloned().collect();
         (state.only, state.pages_done) = (only, 0);
     };

@@ -360,7 +360,7 @@ async fn has_same_history(
     }
     let is_same = match (first, own) {
         (Some(first), own) => own.as_ref() == Some(first),
-        // Release 0.1.2 has taken the backup, or had removed all its events.
+        // The backup is of release 0.1.2, or that release had emptied the scope.
         (None, Some(own)) => own.position > position || (own.position, &*own.id) == (position, id),
         (None, None) => true,
     };

@@ -35,6 +35,15 @@ pub struct Permit<'a> {
     _command: RwLockReadGuard<'a, String>,
 }
 
+/// The result of [`Host::take_over_restore`], with which a command replaces the record once.
+#[derive(Debug)]
+pub struct Takeover {
+    /// The version of the record that the command has read.
+    read: u64,
+    /// It is chosen at once, so that it is stale if this node freezes and another command runs meanwhile.
+    next: u64,
+}
+
 impl Restoring {
     /// Returns `None` unless this node serves the command `id`, and its restore is unfinished.
     pub async fn permit(&self, id: &str) -> Option<Permit<'_>> {
@@ -45,7 +54,7 @@ impl Restoring {
     /// Makes this node serve the command `id`, once the requests of the earlier one have ended.
     pub async fn serve_command(&self, id: &str) -> Result<Permit<'_>, String> {
         let Ok(mut command) = timeout(STOP_WITHIN, self.0.command.write()).await else {
-            return Err("an earlier command is still writing: end it, and repeat this one".into());
+            return Err("an earlier command is still writing: end it if it runs, and repeat this one in a minute".into());
         };
         id.clone_into(&mut command);
         Ok(Permit { _command: command.downgrade() })
@@ -66,49 +75,49 @@ impl Host {
         Ok(())
     }
 
-    /// Stops the command of the unfinished restore if `takes_over` accepts its record. Returns the version for
-    /// [`Host::replace_restore`]. The record is then current.
+    /// Fetches the newest record, and stops the command of the unfinished restore if `takes_over` accepts it.
     ///
     /// # Errors
     /// The command may still write, or no member answers. The text has the remedy.
     pub async fn take_over_restore(
         &self,
         takes_over: impl FnOnce(&Record) -> bool,
-    ) -> Result<u64, String> {
+    ) -> Result<Takeover, String> {
         self.fetch_record().await?;
         if let Some(node) = self.restoring().unfinished().filter(takes_over).and_then(|it| it.node)
         {
             self.stop_command(&node).await?;
         }
-        Ok(self.next_record_version())
+        Ok(Takeover { read: self.restoring().version(), next: self.next_record_version() })
     }
 
-    /// Stores `record` on the members, unless its version is no longer the newest. That happens if this node was frozen
-    /// after it had got the version. Returns the members that cannot follow the record.
+    /// Stores `record` on the members. Returns those that cannot follow it.
     ///
     /// # Errors
-    /// Another command has changed the record, or no member answers.
+    /// Another command has changed the record since `takeover`, or no member answers.
     #[purlin_macros::compiled_once]
-    pub async fn replace_restore(&self, record: Record) -> Result<Vec<String>, String> {
-        let version = record.version;
-        let unaware = self.send_record(record).await?;
-        self.fetch_record().await?;
-        match self.restoring().version() == version {
-            true => Ok(unaware),
-            false => Err("another command has begun or ended a restore meanwhile".to_owned()),
-        }
-    }
-
-    /// Returns the member `name`, unless it has left or was forgotten.
-    #[must_use]
-    pub fn restore_member(&self, name: &str) -> Option<Member> {
-        let (view, name) = (self.rpc().ok()?.cluster().view(), name.parse::<NodeName>().ok()?);
-        view.get(&name).filter(|it| it.state != State::Left).cloned()
+    pub async fn replace_restore(
+        &self,
+        takeover: Takeover,
+        record: Record,
+    ) -> Result<Vec<String>, String> {
+        let expect = async |version| {
+            self.fetch_record().await?;
+            match self.restoring().version() == version {
+                true => Ok(()),
+                false => Err("another command has begun or ended a restore meanwhile".to_owned()),
+            }
+        };
+        expect(takeover.read).await?;
+        let unaware = self.send_record(Record { version: takeover.next, ..record }).await?;
+        expect(takeover.next).await.map(|()| unaware)
     }
 
     #[purlin_macros::compiled_once]
     async fn stop_command(&self, name: &str) -> Result<(), String> {
-        let (Ok(rpc), Some(member)) = (self.rpc(), self.restore_member(name)) else {
+        let (Ok(rpc), Ok(name)) = (self.rpc(), name.parse::<NodeName>()) else { return Ok(()) };
+        let view = rpc.cluster().view();
+        let Some(member) = view.get(&name).filter(|it| it.state != State::Left) else {
             return Ok(());
         };
         match rpc.call(member.name(), STOP, &(), STOP_WITHIN + CALL_WITHIN).await {
@@ -117,7 +126,7 @@ impl Host {
             // The node has started again.
             Err(MemberCallError::Call(CallError::NoMethod(_))) => Ok(()),
             Err(MemberCallError::Call(CallError::Rejected { text, .. })) => Err(text),
-            Err(_) if self.has_exited(&member).await => Ok(()),
+            Err(_) if self.has_exited(member).await => Ok(()),
             Err(_) => Err(format!(
                 "{name} runs the unfinished restore and does not answer, so it could overwrite later writes: end its process \
                  or start it again. If its machine is off, run `purlin forget {name}`"
@@ -125,7 +134,7 @@ impl Host {
         }
     }
 
-    /// Whether the member's machine says that no process has its ports.
+    /// Whether connections to the member's ports are refused, as they are after its process has ended.
     async fn has_exited(&self, member: &Member) -> bool {
         let Ok(transport) = self.transport() else { return false };
         let connect = async |addr: SocketAddr| {
@@ -141,7 +150,7 @@ impl Host {
         connect(member.addr()).await == Some(Err(ErrorKind::ConnectionRefused))
     }
 
-    /// Takes the newest record of all members.
+    /// Fetches and stores the newest record of all members.
     #[purlin_macros::compiled_once]
     async fn fetch_record(&self) -> Result<(), String> {
         let Ok(rpc) = self.rpc() else { return Ok(()) };

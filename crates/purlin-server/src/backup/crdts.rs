@@ -8,7 +8,7 @@ use purlin::{
     Node,
     host::restoring::{self, Record},
 };
-use purlin_cluster::State;
+use purlin_cluster::{Member, State};
 use purlin_core::{Advice, NodeName};
 use purlin_replica::{ExportedEntry, ReplicaSet, StateError};
 use purlin_route::{Problem, replica};
@@ -52,27 +52,47 @@ pub(super) async fn write(
             .get(name)
             .is_some_and(|it| matches!(it.state, State::Suspect | State::Down))
     };
-    let view = node.cluster().view();
-    let members = Vec::from_iter(view.members.iter().filter(|it| it.state != State::Left));
-    let down = Vec::from_iter(members.iter().map(|it| it.name()).filter(|it| is_down(it)));
-    let importer = down.iter().find(|it| record.importer.as_deref() == Some(it.as_str()));
-    // Only a majority is sure to include a member that has the record of an earlier attempt.
-    let without_majority = down.first().filter(|_| down.len() * 2 >= members.len());
-    if let Some(other) = importer.or(without_majority) {
+    let batch = format!("value {} and its batch", first.key.escape_ascii());
+    if let Some(other) = record.importer.as_ref().and_then(|it| it.parse().ok()).filter(is_down) {
         let why = format!(
             "{other} is down and may have restored them, so counters and texts could double: start {other}, or run `purlin forget {other}` and wipe its disk"
         );
-        report.failed.insert(format!("value {} and its batch", first.key.escape_ascii()), why);
+        report.failed.insert(batch, why);
         return Ok(());
     }
     wait_for_replicas(node).await?;
-    state::record(node, Record { importer: Some(me.to_string()), ..record }).await?;
+    let unaware =
+        state::record(node, Record { importer: Some(me.to_string()), ..record.clone() }).await?;
+    if let Err(why) = check_majority(node, &unaware) {
+        report.failed.insert(batch, why);
+        return state::record(node, record).await.map(drop);
+    }
     import(ReplicaSet::import, node, set, entries, replace, report).await?;
     let is_replicated =
         set.status().lag.iter().all(|lag| lag.writes == 0 || is_down(&lag.node.name));
     match restoring.unfinished().filter(|_| is_replicated) {
         Some(record) => state::record(node, Record { importer: None, ..record }).await.map(drop),
         None => Ok(()),
+    }
+}
+
+/// Checks that more than half of the members have the record, so that each later attempt finds it. `unaware` has the error of
+/// each member that was called and lacks it.
+fn check_majority(node: &Node, unaware: &[String]) -> Result<(), String> {
+    let view = node.cluster().view();
+    let members = Vec::from_iter(view.members.iter().filter(|it| it.state != State::Left));
+    let is_absent = |member: &&&Member| {
+        let error = unaware.iter().find_map(|it| it.strip_prefix(&format!("{}: ", member.name())));
+        // An earlier release has no record.
+        member.state == State::Down || error.is_some_and(|it| !it.starts_with("no such method"))
+    };
+    let absent = Vec::from_iter(members.iter().filter(is_absent).map(|it| it.name().as_str()));
+    match absent.len() * 2 < members.len() {
+        true => Ok(()),
+        false => Err(format!(
+            "CRDTs need more than half of the members, and these do not answer: {}; start them, or remove them with `purlin forget`",
+            absent.join(", ")
+        )),
     }
 }
 

@@ -38,19 +38,19 @@ pub(crate) async fn begin(
     };
     // Only a restore of everything may replace the record, because that keeps its parts closed.
     let may_replace = id.is_some() && request.overwrite && selection.is_all();
-    if let Some(record) = node.host().restoring().unfinished().filter(continues) {
-        check_embedded(node, &record, summary)?;
-    }
-    let version = state::take_over(node, |it| continues(it) || may_replace).await?;
+    let takes_over = |record: &restoring::Record| match continues(record) {
+        true => check_embedded(node, record, summary).is_ok(),
+        false => may_replace,
+    };
+    let takeover = state::take_over(node, takes_over).await?;
     let me = Some(node.id().name.to_string());
     let paused = node.host().restoring().unfinished().filter(|it| pauses && it.is_paused);
     let lost = loss::lost(node).await;
     let filled = loss::filled(node, lost.clone(), summary, &selection).await?;
     let record = match (node.host().restoring().unfinished(), id) {
         (Some(record), Some(id)) if continues(&record) => {
-            let is_lost = record.node != me && is_embedded(node, &record, summary);
-            let pages_done = if is_lost { 0 } else { record.pages_done };
-            restoring::Record { id: id.to_owned(), node: me, pages_done, ..record }
+            check_embedded(node, &record, summary)?;
+            restoring::Record { id: id.to_owned(), node: me, ..record }
         }
         (Some(record), Some(_)) if paused.is_none() && !may_replace => {
             return Err(state::unfinished(StatusCode::CONFLICT, record.explain()));
@@ -86,7 +86,7 @@ pub(crate) async fn begin(
     let is_new = node.host().restoring().unfinished().is_none();
     let served = node.host().restoring().serve_command(&record.id).await;
     let _permit = served.map_err(|why| state::unfinished(StatusCode::CONFLICT, why))?;
-    let unaware = state::replace(node, version, record.clone()).await?;
+    let unaware = state::replace(node, takeover, record.clone()).await?;
     // A cron tick or a client may have written a job since the check, and its id would be one of the backup's.
     if is_new
         && !request.overwrite
@@ -123,18 +123,17 @@ fn is_embedded(node: &purlin::Node, restore: &restoring::Record, summary: &Backu
     false
 }
 
-/// Refuses to continue `restore` if another member has its first part in an embedded store. Both would run the jobs.
+/// Refuses to continue `restore` if another node has begun it in an embedded store. Both nodes would run the jobs.
 fn check_embedded(
     node: &purlin::Node,
     restore: &restoring::Record,
     summary: &BackupSummary,
 ) -> Result<(), Problem> {
-    let member = restore.node.as_deref().and_then(|it| node.host().restore_member(it));
-    match member.map(|it| it.id.name).filter(|it| *it != node.id().name) {
+    match restore.node.as_deref().filter(|it| *it != node.id().name.as_str()) {
         Some(other) if is_embedded(node, restore, summary) => Err(refusal(
             "partial_node",
             format!(
-                "the restore has begun in the embedded stores of {other}: repeat it through that node, or run `purlin forget {other}` and wipe its disk"
+                "the restore has begun in the embedded stores of {other}: repeat it through that node. If its disk is lost, run `purlin restore --abandon`, and restore again"
             ),
         )),
         _ => Ok(()),

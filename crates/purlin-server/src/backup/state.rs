@@ -4,7 +4,7 @@ use axum::http::{StatusCode, Uri};
 use purlin::{
     Node,
     host::{
-        restoring::{Mark, Permit, Record},
+        restoring::{Mark, Permit, Record, Takeover},
         selection::Selection,
     },
 };
@@ -22,8 +22,7 @@ use super::{
 use crate::access::query_pairs;
 
 const PIPELINES: &str = "pipelines";
-const REPLACED: &str =
-    "this restore was abandoned, or another has replaced it, or its node has restarted";
+const REPLACED: &str = "this restore was abandoned or replaced, or this node has restarted";
 
 /// An unfinished restore. Until it ends, its parts refuse clients and their background work waits.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -75,25 +74,25 @@ pub(super) async fn record(node: &Node, record: Record) -> Result<Vec<String>, P
     node.host().record_restore(record).await.map_err(not_recorded)
 }
 
-/// Stops the command of the unfinished restore if `takes_over` accepts its record. Returns the version for [`replace`].
+/// Stops the command of the unfinished restore if `takes_over` accepts its record.
 pub(super) async fn take_over(
     node: &Node,
     takes_over: impl FnOnce(&Record) -> bool,
-) -> Result<u64, Problem> {
-    let version = node.host().take_over_restore(takes_over).await;
-    version.map_err(|why| unfinished(StatusCode::CONFLICT, why))
+) -> Result<Takeover, Problem> {
+    let takeover = node.host().take_over_restore(takes_over).await;
+    takeover.map_err(|why| unfinished(StatusCode::CONFLICT, why))
 }
 
-/// As [`record`], but fails if another command has changed the record since [`take_over`] returned `version`.
+/// As [`record`], but fails if another command has changed the record since `takeover`.
 pub(super) async fn replace(
     node: &Node,
-    version: u64,
+    takeover: Takeover,
     record: Record,
 ) -> Result<Vec<String>, Problem> {
-    node.host().replace_restore(Record { version, ..record }).await.map_err(not_recorded)
+    node.host().replace_restore(takeover, record).await.map_err(not_recorded)
 }
 
-fn not_recorded(why: String) -> Problem {
+pub(crate) fn not_recorded(why: String) -> Problem {
     Problem::new(
         StatusCode::SERVICE_UNAVAILABLE,
         "not_recorded",
@@ -143,19 +142,19 @@ pub(crate) async fn finish(node: &Node, id: &str) -> Result<RestoreState, Proble
 
 /// Ends the pause of a complete restore, and returns its last state. With an `id`, it must be the restore of that command.
 pub(crate) async fn resume(node: &Node, id: Option<&str>) -> Result<RestoreState, Problem> {
-    let version = take_over(node, |_| false).await?;
+    let takeover = take_over(node, |_| false).await?;
     let before = current(node)?;
     if id.is_some_and(|id| before.id != id) {
         return Err(no_restore(REPLACED));
     } else if !before.is_paused {
         return Err(unfinished(StatusCode::CONFLICT, before.explain()));
     }
-    replace(node, version, Record::default()).await.map(|_| RestoreState::of(before))
+    replace(node, takeover, Record::default()).await.map(|_| RestoreState::of(before))
 }
 
 /// Opens the parts of the unfinished restore, and returns its last state. If none is running, it lets the lost stores begin empty.
 pub(crate) async fn abandon(node: &Node) -> Result<RestoreState, Problem> {
-    let version = take_over(node, |_| true).await?;
+    let takeover = take_over(node, |_| true).await?;
     let known = node.host().restoring().unfinished();
     if known.as_ref().is_none_or(|it| it.is_paused) {
         let lost = loss::lost(node).await;
@@ -175,7 +174,7 @@ pub(crate) async fn abandon(node: &Node) -> Result<RestoreState, Problem> {
         Some(pending) => Record { pending, is_paused: true, node: None, ..before.clone() },
         None => Record::default(),
     };
-    replace(node, version, next).await.map(|_| RestoreState::of(before))
+    replace(node, takeover, next).await.map(|_| RestoreState::of(before))
 }
 
 fn current(node: &Node) -> Result<Record, Problem> {

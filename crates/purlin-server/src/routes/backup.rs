@@ -107,11 +107,19 @@ async fn restore_records(
     if records.is_empty() {
         return Err(invalid("the body is empty".to_owned()));
     }
-    let _permit = match params.get("id") {
-        Some(id) => Some(state::permit(app.host.node(), id).await?),
-        None => None,
+    let written = async move {
+        let _permit = match params.get("id") {
+            Some(id) => Some(state::permit(app.host.node(), id).await?),
+            None => None,
+        };
+        let written = import::write(&app.host, records, gap.unwrap_or(0).into(), replace)
+            .map_err(|problem| problem.with_outcome(Outcome::Unknown, &Advice::Retry));
+        exempt(Box::pin(written)).await.map(Json)
     };
-    let written = import::write(&app.host, records, gap.unwrap_or(0).into(), replace)
-        .map_err(|problem| problem.with_outcome(Outcome::Unknown, &Advice::Retry));
-    exempt(Box::pin(written)).await.map(Json)
+    // The stores finish the writes of a request whose client has gone, so the permit must outlast the connection.
+    tokio::spawn(written).await.unwrap_or_else(|error| match error.try_into_panic() {
+        Ok(panic) => std::panic::resume_unwind(panic),
+        Err(_) => Err(state::not_recorded("the node stops".to_owned())
+            .with_outcome(Outcome::Unknown, &Advice::Retry)),
+    })
 }

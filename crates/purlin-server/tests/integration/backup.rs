@@ -90,15 +90,15 @@ async fn a_restore_refuses_the_lists_that_would_lack_its_parts_and_creates_no_sc
 
 #[tokio::test]
 async fn a_counter_is_not_restored_while_the_node_of_an_earlier_attempt_is_down() {
-    assert_counter_waits_for_n2(3, Some("n2")).await;
+    assert_counter_waits_for_n2(3, Some("n2"), "n2 is down").await;
 }
 
 #[tokio::test]
 async fn a_counter_is_not_restored_without_a_majority_of_the_members() {
-    assert_counter_waits_for_n2(2, None).await;
+    assert_counter_waits_for_n2(2, None, "do not answer: n2").await;
 }
 
-async fn assert_counter_waits_for_n2(nodes: u32, importer: Option<&str>) {
+async fn assert_counter_waits_for_n2(nodes: usize, importer: Option<&str>, refusal: &str) {
     let cluster = TestCluster::start(nodes).await;
     let node = &cluster.nodes[&1];
     node.crdt().add("visits", 7).unwrap();
@@ -109,7 +109,7 @@ async fn assert_counter_waits_for_n2(nodes: u32, importer: Option<&str>) {
     let repeat = async || {
         let report = send(node, Method::POST, "/v1/restore/records", backup.data[0].clone()).await;
         (
-            String::from_utf8_lossy(&report).contains("n2 is down"),
+            String::from_utf8_lossy(&report).contains(refusal),
             node.crdt().read("visits").map(|it| it.count()),
         )
     };
@@ -141,10 +141,10 @@ async fn a_takeover_waits_for_the_request_of_the_earlier_command_and_refuses_its
 async fn a_restore_does_not_begin_if_another_has_run_since_its_checks() {
     let cluster = TestCluster::start(2).await;
     let (late, other) = (cluster.nodes[&1].host(), cluster.nodes[&2].host());
-    let version = late.take_over_restore(|_| true).await.unwrap();
+    let takeover = late.take_over_restore(|_| true).await.unwrap();
     for record in [restore_of("keys"), Record::default()] {
         other.record_restore(record).await.unwrap();
     }
-    late.replace_restore(Record { version, ..restore_of("keys") }).await.unwrap_err();
+    late.replace_restore(takeover, restore_of("keys")).await.unwrap_err();
     assert_eq!((late.restoring().unfinished(), other.restoring().unfinished()), (None, None));
 }

@@ -241,8 +241,7 @@ fn restore_outbox_between(world: &mut World, before: &[&str], after: &[&str]) {
             world.on(host, async |node| count(&node, "counts", false).await).unwrap().unwrap();
         }
     };
-    let (id, merged) = ("1".to_owned(), vec!["tables".to_owned()]);
-    record(world, Record { id, merged, is_paused: true, ..Record::default() });
+    record(world, Record { id: "1".to_owned(), is_paused: true, ..Record::default() });
     count_on(world, before);
     let selection = Selection::parse(Some("tables/_outbox"), None).unwrap();
     let pages = world

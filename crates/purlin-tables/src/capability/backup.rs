@@ -4,6 +4,7 @@
 //! restored as it was at one revision. Indexes come last, because earlier states may have duplicates.
 
 use std::{
+    borrow::Cow,
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
     time::Duration,
@@ -28,7 +29,7 @@ use crate::{
     definition::{as_shard, is_group},
     limits::{PAGE_ROWS_MAX, TTL_MAX},
     machine::{Changes, Command, Header, Question, Schema, Time, encode},
-    outbox::{OUTBOX, requeue_after},
+    outbox::{OUTBOX, OutboxRow},
     store::{Freshness, Group},
 };
 
@@ -65,6 +66,12 @@ pub(super) struct Saved {
 impl Saved {
     fn is_of_outbox(&self) -> bool {
         self.table.rsplit('.').next() == Some(OUTBOX)
+    }
+
+    /// Returns the row as a restore writes it.
+    pub(super) fn restored(&self) -> Cow<'_, str> {
+        let marked = self.is_of_outbox().then(|| OutboxRow::mark_restored(&self.json)).flatten();
+        marked.map_or(Cow::Borrowed(&self.json), Cow::Owned)
     }
 }
 
@@ -185,7 +192,10 @@ impl Export {
                 page.rows.extend(later.rows);
                 page.next = later.next;
             }
-            page.rows.sort_by_key(|row| Header::split(&row.stored).0.revision);
+            page.rows.sort_by_cached_key(|row| {
+                let (header, json) = Header::split(&row.stored);
+                OutboxRow::rank(&String::from_utf8_lossy(json), header.revision)
+            });
         }
         self.held = page.rows.iter().map(|row| self.save(schema, &row.stored, page.time)).collect();
         (self.at, self.needed) =
@@ -360,13 +370,6 @@ async fn restore(tables: &Tables, group: &str, piece: Piece) -> Result<(), Table
             for part in Vec::from_iter(parts) {
                 tables.transact(|tx| write_rows(tx, opened, part)).await?;
             }
-            let is_merged = tables.restoring().is_merged("tables");
-            for outbox in opened.values().filter(|it| is_merged && it.schema.is_beside(OUTBOX)) {
-                let own = rows.iter().filter(|it| it.table == outbox.name() && it.version > 0);
-                if let Some(newest) = own.map(|it| &it.json).max() {
-                    Box::pin(requeue_after(outbox, newest)).await?;
-                }
-            }
         }
         Piece::Tail(piece) => Box::pin(piece.restore(tables)).await?,
         Piece::Types(table, types) => {
@@ -387,12 +390,12 @@ async fn write_rows(
     tables: &BTreeMap<String, Table<Json>>,
     rows: &[Saved],
 ) -> Result<(), TableError> {
-    for Saved { table, json, version, ttl_ms } in rows {
-        let (table, json) = (&tables[table], Json::parse(json)?);
+    for saved @ Saved { table, version, ttl_ms, .. } in rows {
+        let (table, json) = (&tables[table], Json::parse(&*saved.restored())?);
         let put = || table.put(&json).version(*version);
         match ttl_ms {
             _ if *version == 0 => tx.delete(table, &json)?,
-            _ if tx.lowers_fence(table, &json).await? => {}
+            _ if super::markers::is_outdated(&tx, table, &json).await? => {}
             Some(ms) => {
                 tx.write(put().ttl(Duration::from_millis(*ms.max(&1)).min(TTL_MAX))).await?
             }

@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 
-use crate::{Json, Table, TableError, Tables, Transaction, limits::TTL_MAX};
+use crate::{Json, Table, TableError, Tables, Transaction, limits::TTL_MAX, transaction::FENCES};
 
 /// The table of markers in each group that has a sink. For Purlin's own crates.
 pub const MARKERS: &str = "_pipeline_writes";
@@ -44,6 +44,22 @@ pub(super) async fn delete(tables: &Tables, restored: &[Table<Json>]) -> Result<
         let Some(next) = page.next else { return Ok(()) };
         query = markers.query().limit(PAGE_ROWS).after(&next);
     }
+}
+
+/// Whether `row` would lower a fencing token or a marker. Both protect later rows, which a restore may keep.
+pub(super) async fn is_outdated(
+    tx: &Transaction,
+    table: &Table<Json>,
+    row: &Json,
+) -> Result<bool, TableError> {
+    let fields = [(FENCES, "token"), (MARKERS, "position")];
+    let Some((_, field)) = fields.into_iter().find(|it| table.schema.is_beside(it.0)) else {
+        return Ok(false);
+    };
+    let number = |row: &Json| {
+        serde_json::from_str::<serde_json::Value>(row.as_str()).ok()?.get(field)?.as_u64()
+    };
+    Ok(tx.get(table, &table.key_of(row)?).await?.as_ref().and_then(number) > number(row))
 }
 
 /// Makes the projections that own one of `restored` rebuild it. Its rows may be of two moments, which no checkpoint describes.

@@ -110,7 +110,7 @@ pub fn read_page(page: Page, edit: &Edit, contents: &mut Contents) -> Result<Opt
                     row.table.clone_from(&name);
                     // The part of the pipelines writes their rows once more.
                     if row.ttl_ms.is_none() && part != PIPELINES {
-                        tally.digest((&row.json, row.version));
+                        tally.digest((row.restored(), row.version));
                     }
                 }
             }

@@ -125,7 +125,7 @@ fn parse(row: &Json) -> OutboxRow {
         let fields =
             serde_json::from_str::<BTreeMap<String, Json>>(row.as_str()).unwrap_or_default();
         let id = fields.get("id").map(ToString::to_string).unwrap_or_default();
-        OutboxRow { id, to: String::new(), item: row.clone(), error: None }
+        OutboxRow { id, to: String::new(), item: row.clone(), error: None, restored: false }
     })
 }
 
@@ -139,35 +139,12 @@ async fn read(outbox: &Table<Json>) -> Result<BTreeMap<String, Vec<OutboxRow>>, 
         // A later row may follow one that was added to a page after it was read.
         rows.extend(page.rows.into_iter().filter(|it| it.revision <= revision));
     }
-    rows.sort_by_key(|it| it.revision);
+    rows.sort_by_cached_key(|it| OutboxRow::rank(it.row.as_str(), it.revision));
     let mut lanes = BTreeMap::<_, Vec<_>>::new();
     for row in rows.into_iter().map(|it| parse(&it.row)) {
         lanes.entry(row.to.clone()).or_default().push(row);
     }
     Ok(lanes)
-}
-
-/// Writes the rows that are newer than the row `restored` again, so that they are delivered after it.
-pub(crate) async fn requeue_after(outbox: &Table<Json>, restored: &str) -> Result<(), TableError> {
-    let last = parse(&Json::parse(restored)?).id;
-    for (_, mut rows) in read(outbox).await?.into_iter().filter(|(to, _)| !to.is_empty()) {
-        rows.retain(|it| it.id > last);
-        // The rows of a commit get their revisions in the order of their ids.
-        let mut bytes = 0;
-        let is_one_commit = |earlier: &OutboxRow, next: &OutboxRow| {
-            bytes += earlier.item.as_str().len() + BATCH_BYTES_MAX / BATCH_ROWS_MAX;
-            let fits = earlier.id < next.id && bytes <= BATCH_BYTES_MAX;
-            bytes = if fits { bytes } else { 0 };
-            fits
-        };
-        for batch in Vec::from_iter(rows.chunk_by(is_one_commit)) {
-            let put = |tx: Transaction| async move {
-                batch.iter().try_for_each(|row| tx.put(outbox, &row.to_json()?))
-            };
-            run(Transaction::WITHIN, put).await?;
-        }
-    }
-    Ok(())
 }
 
 async fn deliver(outbox: &Table<Json>, to: &str, mut rows: &[OutboxRow]) -> Result<(), TableError> {
@@ -217,7 +194,13 @@ async fn settle(
                 let dead = outbox.beside(DEAD_LETTERS, "id").await?;
                 check_not_full(&dead.schema)?;
                 let error = Some(format!("{why:.500}"));
-                let row = OutboxRow { id: id.clone(), to: to.clone(), item: item.clone(), error };
+                let row = OutboxRow {
+                    id: id.clone(),
+                    to: to.clone(),
+                    item: item.clone(),
+                    error,
+                    restored: false,
+                };
                 tx.put(&dead, &row.to_json()?)?;
             }
             Delivery::Done => {}
