@@ -124,6 +124,9 @@ struct Header {
     /// Unset until the first job moves to a history.
     #[n(9)]
     moves: Option<Moves>,
+    /// The Unix time of the last [`Command::LoadRequests`] in milliseconds. Older jobs may have had another history.
+    #[n(10)]
+    restored_at: Option<u64>,
 }
 
 impl Engine {

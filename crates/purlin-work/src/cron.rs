@@ -187,6 +187,34 @@ impl Work {
         Ok(())
     }
 
+    /// Moves each entry that has not fired in this store beyond the newest tick of its kind. A restore can bring back an
+    /// entry that was removed after those ticks.
+    #[doc(hidden)]
+    pub async fn skip_enqueued_ticks(&self) -> Result<(), WorkError> {
+        for entry in self.cron_entries().await?.into_iter().filter(|it| it.last_at.is_none()) {
+            let Some(next_at) = entry.next_at else { continue };
+            if let Some(tick) = self.newest_tick(&entry.kind, next_at).await? {
+                let next_at = parse(&entry.name, &entry.expression, &entry.zone)?.next_after(tick);
+                self.store().execute(&[advance(&entry, Vec::new(), next_at)]).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the newest tick from `since` on for which the store has a job of `kind`.
+    async fn newest_tick(&self, kind: &str, since: u64) -> Result<Option<u64>, WorkError> {
+        let (filter, mut cursor) =
+            (JobFilter { kind: Some(kind.to_owned()), ..JobFilter::default() }, None);
+        loop {
+            let page = self.list(filter.clone(), cursor).await?;
+            let tick = page.jobs.iter().filter_map(|it| it.cron_tick_at).max();
+            cursor = page.next.filter(|_| page.jobs.last().is_none_or(|it| it.created_at >= since));
+            if tick.is_some() || cursor.is_none() {
+                return Ok(tick.filter(|it| *it >= since));
+            }
+        }
+    }
+
     /// A paused entry has no next tick, which every release treats as never due.
     async fn set_cron_paused(&self, name: &str, paused: bool) -> Result<CronView, WorkError> {
         let mut entry = self.cron_entry(name).await?;

@@ -145,8 +145,8 @@ pub(super) async fn write(node: &Node, page: &[u8]) -> Result<Vec<(String, Strin
     // The query waits until the store is open.
     work.query(Query::Status).await.map_err(work_problem)?;
     match Command::load_requests(&page) {
-        // Only a store that gets requests loses its way back to release 0.1.2.
-        Some(Command::LoadRequests { replies }) if replies.is_empty() => return Ok(missing),
+        // Only a store that gets requests or workflows loses its way back to release 0.1.2.
+        Some(_) if Command::is_empty_page_of_requests(&page) => return Ok(missing),
         Some(command) => {
             let loaded = work.restore_requests(command).await;
             missing.extend(Box::pin(failure(node, "the keys of recent requests", loaded)).await?);
@@ -158,6 +158,9 @@ pub(super) async fn write(node: &Node, page: &[u8]) -> Result<Vec<(String, Strin
     missing.extend(Box::pin(failure(node, "the options of job kinds", loaded)).await?);
     if let Some(why) = load_jobs(work, page.clone()).await.map_err(work_problem)? {
         missing.extend(missing_jobs(work, &page, why).await.map_err(work_problem)?);
+    }
+    if is_first && node.host().restoring().is_merged(JOBS) {
+        Box::pin(work.skip_enqueued_ticks()).await.map_err(work_problem)?;
     }
     Ok(missing)
 }
@@ -307,6 +310,23 @@ mod tests {
         let QueryResult::Backup { page, .. } = answer else { panic!() };
         assert_eq!(load_jobs(&new, page.to_vec()).await.unwrap(), None);
         assert_eq!(new.cron_entries().await.unwrap()[0].next_at, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_removed_cron_entry_returns_without_the_ticks_that_have_a_job() {
+        let work = TestWork::manual();
+        work.put_cron(purlin::work::Cron::new("t", "* * * * *", "a")).await.unwrap();
+        let answer = work.query(Query::Backup { cursor: None }).await.unwrap();
+        let QueryResult::Backup { page, .. } = answer else { panic!() };
+        let entry = work.cron_entries().await.unwrap().remove(0);
+        let (name, revision, tick) = (entry.name, entry.revision, entry.next_at.unwrap());
+        let fire =
+            Command::FireCron { name, revision, ticks: vec![tick], next_at: Some(tick + 60_000) };
+        work.execute(fire).await.unwrap();
+        work.remove_cron("t").await.unwrap();
+        assert_eq!(load_jobs(&work, page.to_vec()).await.unwrap(), None);
+        work.skip_enqueued_ticks().await.unwrap();
+        assert_eq!(work.cron_entries().await.unwrap()[0].next_at, Some(tick + 60_000));
     }
 
     #[tokio::test(start_paused = true)]

@@ -104,6 +104,14 @@ impl Engine {
         }
     }
 
+    /// The generation is part of the idempotency keys, and the original of a restored workflow may have used the next ones.
+    fn skip_lost_generations(&self, job: &mut Job) {
+        if self.header.restored_at.is_some_and(|at| job.created_at <= at) {
+            let (flow, seconds) = (job.flow_mut(), self.header.now.wall_ms / 1_000);
+            flow.generation = flow.generation.max(u32::try_from(seconds).unwrap_or(0));
+        }
+    }
+
     /// Makes a job available now, with at least one try left.
     pub(super) fn resume(&mut self, job: &mut Job) {
         if job.state == JobState::Waiting {
@@ -114,6 +122,7 @@ impl Engine {
             (run.cancel_requested, run.cancel_unseen, run.result) = Default::default();
             if job.is_ended_workflow() {
                 self.next_generation(job);
+                self.skip_lost_generations(job);
             }
         }
         let tries = self.tries(job);

@@ -53,6 +53,9 @@ struct Page {
     /// Set only in the pages from [`Query::REQUESTS`] on. A load ignores them too.
     #[n(8)]
     requests: Option<Vec<SavedRequest>>,
+    /// Set in a page of requests if the store may have workflows, also in its history.
+    #[n(9)]
+    has_workflows: Option<bool>,
 }
 
 #[derive(Encode, Decode)]
@@ -80,6 +83,15 @@ impl Command {
     #[must_use]
     pub fn load_requests(page: &[u8]) -> Option<Self> {
         Some(Self::LoadRequests { replies: decode(page).ok()?.requests? })
+    }
+
+    /// Whether the backup page `page` has no requests, and its store needs no [`Command::LoadRequests`] for workflows either.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_empty_page_of_requests(page: &[u8]) -> bool {
+        decode(page).is_ok_and(|it| {
+            it.has_workflows.is_none() && it.requests.is_some_and(|it| it.is_empty())
+        })
     }
 
     /// Returns a command after which all fencing tokens exceed `token`.
@@ -188,7 +200,7 @@ impl Engine {
         if let Some(skipped) = cursor.and_then(|it| it.checked_sub(Query::REQUESTS)) {
             return self.backup_requests(skipped);
         }
-        let header = Header { moves: None, ..self.header };
+        let header = Header { moves: None, restored_at: None, ..self.header };
         let mut page = Page { header, is_first: cursor.is_none(), ..Page::default() };
         let mut rest = self.jobs.range(cursor.unwrap_or(0)..).map(|(_, job)| &**job).peekable();
         if page.is_first {
@@ -225,7 +237,14 @@ impl Engine {
             saved.push((hash.to_be_bytes().into(), reply.to_vec().into()));
         }
         let next = rest.next().map(|_| Query::REQUESTS + skipped + saved.len() as u64);
-        let page = Page { requests: Some(saved), ..Page::default() };
+        let has_workflows = skipped == 0
+            && (self.kinds.iter().flatten().any(|it| it.workflow)
+                || self.jobs.values().any(|it| it.workflow));
+        let page = Page {
+            requests: Some(saved),
+            has_workflows: has_workflows.then_some(true),
+            ..Page::default()
+        };
         QueryResult::Backup { page: page.encoded().into(), next }
     }
 

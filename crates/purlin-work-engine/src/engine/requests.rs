@@ -48,6 +48,7 @@ impl Requests {
 impl Engine {
     pub(super) fn load_requests(&mut self, replies: Vec<SavedRequest>) -> Reply {
         let count = replies.len() as u64;
+        self.header.restored_at = Some(self.header.now.wall_ms);
         for (hash, reply) in replies {
             let hash = u128::from_be_bytes(*hash);
             if !self.requests.replies.contains_key(&hash) {

@@ -392,7 +392,7 @@ pub enum Command {
         #[n(0)]
         moves: u64,
     },
-    /// Adds the replies to the requests of a backup. Replies [`Reply::Changed`]. Needs version 3.
+    /// Adds the replies to the requests of a backup, and notes the time of the restore. Replies [`Reply::Changed`]. Needs version 3.
     #[doc(hidden)]
     #[n(27)]
     LoadRequests {

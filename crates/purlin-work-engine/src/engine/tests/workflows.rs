@@ -142,6 +142,17 @@ fn a_restart_clears_the_journal_and_keeps_the_inbox() {
 }
 
 #[test]
+fn the_retry_of_a_restored_workflow_skips_the_generations_of_its_original() {
+    let mut d = Driver::new();
+    let id = d.start(order());
+    d.finish(id, discard());
+    d.ok(Command::LoadRequests { replies: Vec::new() });
+    d.act(Action::Retry, id);
+    let generation = u64::from(d.job(id).generation);
+    assert!(generation > 1 && generation == d.engine.header.now.wall_ms / 1_000, "{generation}");
+}
+
+#[test]
 fn a_retry_keeps_the_journal_only_of_a_parked_workflow() {
     for (ending, steps) in [(Ending::Park { reason: "refund failed".into() }, 1), (discard(), 0)] {
         let mut d = Driver::new();
