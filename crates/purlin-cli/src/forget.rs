@@ -49,7 +49,11 @@ pub(crate) async fn forget(
     }
     // A voter that has been down for long is no longer listed, but it still has its vote.
     let voters = retire(client, &members, name, Target::Down, output).await?;
-    if member.is_none() && voters.is_empty() {
+    // The record of a restore can also name a node that is no longer listed.
+    if member.is_none()
+        && voters.is_empty()
+        && client.call(cluster::Forget::new(name), ()).await.is_err()
+    {
         return Err(members.no_such_member(name));
     }
     let ForgottenReport { confirmed, unconfirmed, .. } = unlist(client, name, output).await?;

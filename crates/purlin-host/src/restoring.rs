@@ -12,6 +12,7 @@ mod takeover;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::{Display, Write as _},
+    net::SocketAddr,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -68,8 +69,10 @@ pub struct Record {
     pub held: Option<Selection>,
     /// The node that serves the command. A paused restore has none.
     pub node: Option<String>,
+    /// The cluster address of [`Record::node`]. A restarted member does not know the nodes that are down.
+    pub node_addr: Option<SocketAddr>,
     /// The node that may have restored CRDTs which the other members lack. They would double if another
-    /// node restored them too.
+    /// node restored them too, so this outlasts the restore.
     pub importer: Option<String>,
     /// When the restore began, as a Unix time in microseconds.
     pub began_at: u64,
@@ -98,7 +101,8 @@ impl Record {
             ("unheld", &held.skip),
         ];
         let listed = lists.into_iter().flat_map(|(name, all)| all.iter().map(move |it| (name, it)));
-        let nodes = [("node", &self.node), ("importer", &self.importer)];
+        let addr = self.node_addr.map(|it| it.to_string());
+        let nodes = [("node", &self.node), ("addr", &addr), ("importer", &self.importer)];
         let nodes = nodes.into_iter().filter_map(|(name, node)| Some((name, node.as_ref()?)));
         for (name, value) in single.into_iter().chain(listed).chain(nodes) {
             let value = value.replace(char::is_control, " ");
@@ -134,6 +138,7 @@ impl Record {
                 "selected" => record.selected.push(value.to_owned()),
                 "merged" => record.merged.push(value.to_owned()),
                 "node" => record.node = Some(value.to_owned()),
+                "addr" => record.node_addr = Some(value.parse().ok()?),
                 "importer" => record.importer = Some(value.to_owned()),
                 "restored" | "mark" => {
                     let (key, number) = value.split_once(' ')?;
@@ -205,6 +210,12 @@ impl Restoring {
         Some(self.0.record.borrow().clone()).filter(|it| !it.id.is_empty())
     }
 
+    /// Returns the record that follows the end of a restore.
+    #[must_use]
+    pub fn ended(&self) -> Record {
+        Record { importer: self.0.record.borrow().importer.clone(), ..Record::default() }
+    }
+
     /// Returns the version of the record, also after the restore has ended.
     #[must_use]
     pub fn version(&self) -> u64 {
@@ -274,6 +285,7 @@ mod tests {
             is_paused: false,
             held: Some(Selection::parse(Some("jobs"), None).unwrap()),
             node: Some("n1".to_owned()),
+            node_addr: "10.0.0.1:7400".parse().ok(),
             importer: Some("n2".to_owned()),
             began_at: 4,
             restored_at: [("jobs".to_owned(), 9)].into(),
@@ -284,7 +296,7 @@ mod tests {
     #[test]
     fn the_encoding_of_the_record_is_fixed() {
         let text = "1\nversion 5\npages 3\nbegan 4\nholds yes\nid 7f\ndescription the backup of a\nonly events\n\
-                    only tables/a\nskip events/b\nselected events\nmerged keys\nheld jobs\nnode n1\nimporter n2\nrestored jobs 9\nmark jobs/used 2\n";
+                    only tables/a\nskip events/b\nselected events\nmerged keys\nheld jobs\nnode n1\naddr 10.0.0.1:7400\nimporter n2\nrestored jobs 9\nmark jobs/used 2\n";
         assert_eq!((record().encode().as_str(), Record::decode(text)), (text, Some(record())));
     }
 

@@ -210,6 +210,8 @@ fn a_set_is_not_restored_again_while_the_node_that_may_have_it_is_down() {
     new.start_node(1);
     new.sandbox.wait_for_output(&format!("--node {} members", new.url(1)), "down");
     wait_for_refusal(&new, &restore, "could double");
+    new.sandbox.expect_exit(0, &format!("--node {} restore --abandon", new.url(1)));
+    wait_for_refusal(&new, &restore, "could double");
     new.start_node(3);
     new.sandbox.wait_for_output(&restore, "1 CRDT");
 }

@@ -6,7 +6,7 @@
 
 use std::{io::ErrorKind, net::SocketAddr, time::Duration};
 
-use purlin_cluster::{Member, MemberCallError, MembersRpc, Selector, State};
+use purlin_cluster::{MemberCallError, MembersRpc, Selector, State};
 use purlin_core::NodeName;
 use purlin_net::rpc::{CallError, Method, Rejection};
 use tokio::{
@@ -84,9 +84,10 @@ impl Host {
         takes_over: impl FnOnce(&Record) -> bool,
     ) -> Result<Takeover, String> {
         self.fetch_record().await?;
-        if let Some(node) = self.restoring().unfinished().filter(takes_over).and_then(|it| it.node)
+        if let Some(Record { node: Some(node), node_addr, .. }) =
+            self.restoring().unfinished().filter(takes_over)
         {
-            self.stop_command(&node).await?;
+            self.stop_command(&node, node_addr).await?;
         }
         Ok(Takeover { read: self.restoring().version(), next: self.next_record_version() })
     }
@@ -113,41 +114,65 @@ impl Host {
         expect(takeover.next).await.map(|()| unaware)
     }
 
+    /// Removes the node `name` from the record, because the operator has removed it for good. Returns whether the record
+    /// had it.
+    ///
+    /// # Errors
+    /// As [`Host::replace_restore`].
     #[purlin_macros::compiled_once]
-    async fn stop_command(&self, name: &str) -> Result<(), String> {
-        let (Ok(rpc), Ok(name)) = (self.rpc(), name.parse::<NodeName>()) else { return Ok(()) };
-        let view = rpc.cluster().view();
-        let Some(member) = view.get(&name).filter(|it| it.state != State::Left) else {
-            return Ok(());
+    pub async fn forget_in_restore(&self, name: &str) -> Result<bool, String> {
+        let without_node = || {
+            let mut record = self.restoring().0.record.borrow().clone();
+            let was_serving = record.node.take_if(|it| it == name).is_some();
+            // The pages in its embedded stores are lost.
+            record.pages_done *= u64::from(!was_serving);
+            (record.importer.take_if(|it| it == name).is_some() || was_serving).then_some(record)
         };
-        match rpc.call(member.name(), STOP, &(), STOP_WITHIN + CALL_WITHIN).await {
+        if without_node().is_none() {
+            return Ok(false);
+        }
+        let takeover = self.take_over_restore(|_| false).await?;
+        match without_node() {
+            Some(record) => self.replace_restore(takeover, record).await.map(|_| true),
+            None => Ok(true),
+        }
+    }
+
+    #[purlin_macros::compiled_once]
+    async fn stop_command(&self, name: &str, addr: Option<SocketAddr>) -> Result<(), String> {
+        let (Ok(rpc), Ok(name)) = (self.rpc(), name.parse::<NodeName>()) else { return Ok(()) };
+        let member = rpc.cluster().view().get(&name).cloned();
+        let (addr, http) =
+            member.as_ref().map_or((addr, None), |it| (Some(it.addr()), it.meta.http_addr));
+        match rpc.call(&name, STOP, &(), STOP_WITHIN + CALL_WITHIN).await {
             Ok(record) => self.accept(&record).await,
             Err(MemberCallError::Myself(_)) => self.restoring().serve_command("").await.map(drop),
             // The node has started again.
             Err(MemberCallError::Call(CallError::NoMethod(_))) => Ok(()),
             Err(MemberCallError::Call(CallError::Rejected { text, .. })) => Err(text),
-            Err(_) if self.has_exited(member).await => Ok(()),
+            Err(MemberCallError::Gone { state: State::Left, .. }) => Ok(()),
+            Err(_) if self.has_exited(addr, http).await => Ok(()),
             Err(_) => Err(format!(
                 "{name} runs the unfinished restore and does not answer, so it could overwrite later writes: end its process \
-                 or start it again. If its machine is off, run `purlin forget {name}`"
+                 or start it again. If its machine is off, run `purlin forget {name}`, and wipe its disk before it starts"
             )),
         }
     }
 
-    /// Whether connections to the member's ports are refused, as they are after its process has ended.
-    async fn has_exited(&self, member: &Member) -> bool {
-        let Ok(transport) = self.transport() else { return false };
+    /// Whether connections to a node's ports are refused, as they are after its process has ended.
+    async fn has_exited(&self, addr: Option<SocketAddr>, http: Option<SocketAddr>) -> bool {
+        let (Ok(transport), Some(addr)) = (self.transport(), addr) else { return false };
         let connect = async |addr: SocketAddr| {
             let connected = timeout(CALL_WITHIN, transport.config().network.connect(addr)).await;
             connected.ok().map(|it| it.map(drop).map_err(|error| error.kind()))
         };
         // A firewall or a proxy can refuse for a node that runs.
-        if let Some(http) = member.meta.http_addr.filter(|it| it.ip() == member.addr().ip())
+        if let Some(http) = http.filter(|it| it.ip() == addr.ip())
             && connect(http).await == Some(Ok(()))
         {
             return false;
         }
-        connect(member.addr()).await == Some(Err(ErrorKind::ConnectionRefused))
+        connect(addr).await == Some(Err(ErrorKind::ConnectionRefused))
     }
 
     /// Fetches and stores the newest record of all members.

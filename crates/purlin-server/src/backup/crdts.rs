@@ -46,12 +46,8 @@ pub(super) async fn write(
     let Some((first, record)) = entries.first().zip(restoring.unfinished()) else {
         return import(ReplicaSet::import, node, set, entries, replace, report).await;
     };
-    let is_down = |name: &NodeName| {
-        node.cluster()
-            .view()
-            .get(name)
-            .is_some_and(|it| matches!(it.state, State::Suspect | State::Down))
-    };
+    let is_down =
+        |name: &NodeName| node.cluster().view().get(name).is_none_or(|it| it.state != State::Alive);
     let batch = format!("value {} and its batch", first.key.escape_ascii());
     if let Some(other) = record.importer.as_ref().and_then(|it| it.parse().ok()).filter(is_down) {
         let why = format!(

@@ -43,14 +43,14 @@ pub(crate) async fn begin(
         false => may_replace,
     };
     let takeover = state::take_over(node, takes_over).await?;
-    let me = Some(node.id().name.to_string());
+    let ended = || node.host().restoring().ended();
     let paused = node.host().restoring().unfinished().filter(|it| pauses && it.is_paused);
     let lost = loss::lost(node).await;
     let filled = loss::filled(node, lost.clone(), summary, &selection).await?;
     let record = match (node.host().restoring().unfinished(), id) {
         (Some(record), Some(id)) if continues(&record) => {
             check_embedded(node, &record, summary)?;
-            restoring::Record { id: id.to_owned(), node: me, ..record }
+            restoring::Record { id: id.to_owned(), ..record }
         }
         (Some(record), Some(_)) if paused.is_none() && !may_replace => {
             return Err(state::unfinished(StatusCode::CONFLICT, record.explain()));
@@ -61,7 +61,7 @@ pub(crate) async fn begin(
             let began_at = host.wall().as_millis() * 1_000;
             let restored_at = restored_at(summary, (&selection, raises_all), began_at);
             let Some(id) = id else {
-                let record = node.host().restoring().unfinished().unwrap_or_default();
+                let record = node.host().restoring().unfinished().unwrap_or_else(ended);
                 let record = restoring::Record { restored_at, ..record };
                 state::record(node, record.clone()).await?;
                 loss::accept(node, record, &filled).await?;
@@ -72,17 +72,18 @@ pub(crate) async fn begin(
             restoring::Record {
                 id: id.to_owned(),
                 description,
-                node: me,
                 selected: selection.only.clone(),
                 held: paused.map(|it| it.held.unwrap_or(it.pending).widened(&selection)),
                 pending: selection,
                 merged,
                 began_at,
                 restored_at,
-                ..Default::default()
+                ..ended()
             }
         }
     };
+    let (name, addr) = (node.id().name.to_string(), node.transport().advertise());
+    let record = restoring::Record { node: Some(name), node_addr: Some(addr), ..record };
     let is_new = node.host().restoring().unfinished().is_none();
     let served = node.host().restoring().serve_command(&record.id).await;
     let _permit = served.map_err(|why| state::unfinished(StatusCode::CONFLICT, why))?;
@@ -95,7 +96,7 @@ pub(crate) async fn begin(
     {
         let jobs = Selection { only: vec![contents::JOBS.to_owned()], skip: Vec::new() };
         if Snapshot::survey(node, jobs, false).await.is_ok_and(|it| it.counts.jobs > 0) {
-            state::record(node, restoring::Record::default()).await?;
+            state::record(node, ended()).await?;
             return Err(not_empty("a job"));
         }
     }
@@ -133,7 +134,7 @@ fn check_embedded(
         Some(other) if is_embedded(node, restore, summary) => Err(refusal(
             "partial_node",
             format!(
-                "the restore has begun in the embedded stores of {other}: repeat it through that node. If its disk is lost, run `purlin restore --abandon`, and restore again"
+                "the restore has begun in the embedded stores of {other}: repeat it through that node. If its disk is lost, run `purlin forget {other}` first"
             ),
         )),
         _ => Ok(()),

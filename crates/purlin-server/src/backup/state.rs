@@ -135,7 +135,7 @@ fn with_pipelines(mut held: Selection) -> Selection {
 /// Ends the restore of the command `id`, and returns its last state.
 pub(crate) async fn finish(node: &Node, id: &str) -> Result<RestoreState, Problem> {
     let _permit = permit(node, id).await?;
-    let (before, mut next) = (current(node)?, Record::default());
+    let (before, mut next) = (current(node)?, node.host().restoring().ended());
     mark_pipelines(node, &before, &mut next);
     record(node, next).await.map(|_| RestoreState::of(before))
 }
@@ -149,7 +149,7 @@ pub(crate) async fn resume(node: &Node, id: Option<&str>) -> Result<RestoreState
     } else if !before.is_paused {
         return Err(unfinished(StatusCode::CONFLICT, before.explain()));
     }
-    replace(node, takeover, Record::default()).await.map(|_| RestoreState::of(before))
+    replace(node, takeover, node.host().restoring().ended()).await.map(|_| RestoreState::of(before))
 }
 
 /// Opens the parts of the unfinished restore, and returns its last state. If none is running, it lets the lost stores begin empty.
@@ -159,7 +159,7 @@ pub(crate) async fn abandon(node: &Node) -> Result<RestoreState, Problem> {
     if known.as_ref().is_none_or(|it| it.is_paused) {
         let lost = loss::lost(node).await;
         loss::check_members(node, &lost).await?;
-        loss::accept(node, known.unwrap_or_default(), &lost).await?;
+        loss::accept(node, known.unwrap_or_else(|| node.host().restoring().ended()), &lost).await?;
         if !lost.is_empty() {
             let only = lost.into_iter().map(str::to_owned).collect();
             return Ok(RestoreState { only, ..RestoreState::default() });
@@ -172,7 +172,7 @@ pub(crate) async fn abandon(node: &Node) -> Result<RestoreState, Problem> {
     // The original cluster may still run the jobs, so an abandoned restore stays paused.
     let next = match before.held.clone() {
         Some(pending) => Record { pending, is_paused: true, node: None, ..before.clone() },
-        None => Record::default(),
+        None => node.host().restoring().ended(),
     };
     replace(node, takeover, next).await.map(|_| RestoreState::of(before))
 }

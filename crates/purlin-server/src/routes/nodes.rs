@@ -93,7 +93,14 @@ async fn forget(
         let detail = format!("{name} is still a member of group {}: retire it first", group.name);
         return Err(Problem::new(StatusCode::CONFLICT, "not_retired", TITLE, detail));
     }
-    let report = app.host.node().rpc().forget(&name, CONFIRM_WITHIN).await.map_err(|error| {
+    let forgotten = app.host.node().rpc().forget(&name, CONFIRM_WITHIN).await;
+    if matches!(forgotten, Ok(_) | Err(ForgetError::NoMember(_))) {
+        let was_named = app.host.node().host().forget_in_restore(name.as_str()).await;
+        if was_named.map_err(crate::backup::state::not_recorded)? && forgotten.is_err() {
+            return Ok(Json(ForgottenReport::default()));
+        }
+    }
+    let report = forgotten.map_err(|error| {
         let (status, code) = match error {
             ForgetError::NoMember(_) => (StatusCode::NOT_FOUND, "no_member"),
             ForgetError::NotDown { .. } => (StatusCode::CONFLICT, "not_down"),

@@ -148,3 +148,22 @@ async fn a_restore_does_not_begin_if_another_has_run_since_its_checks() {
     late.replace_restore(takeover, restore_of("keys")).await.unwrap_err();
     assert_eq!((late.restoring().unfinished(), other.restoring().unfinished()), (None, None));
 }
+
+#[tokio::test]
+async fn a_restore_waits_for_a_node_that_no_member_knows_until_it_is_forgotten() {
+    let cluster = TestCluster::start(1).await;
+    let node = &cluster.nodes[&1];
+    node.crdt().add("visits", 7).unwrap();
+    let backup = Backup::parse(send(node, Method::GET, "/v1/backup", Bytes::new()).await).unwrap();
+    let unknown = Some("n9".to_owned());
+    let interrupted = Record { node: unknown.clone(), importer: unknown, ..restore_of("crdts") };
+    node.host().record_restore(interrupted).await.unwrap();
+    let refusals = async || {
+        let report = send(node, Method::POST, "/v1/restore/records", backup.data[0].clone()).await;
+        let takeover = node.host().take_over_restore(|_| true).await;
+        (String::from_utf8_lossy(&report).contains("n9 is down"), takeover.is_err())
+    };
+    assert_eq!(refusals().await, (true, true));
+    send(node, Method::POST, "/v1/members/n9/forget", Bytes::new()).await;
+    assert_eq!(refusals().await, (false, false));
+}
