@@ -252,7 +252,7 @@ class Backup(Group):
         POST /v1/restore/records
 
         :param body: Whole frames of a backup, without the first
-        :param id: Writes only while the restore with this id is unfinished
+        :param id: Writes only while this node serves the restore with this id
         :param sequence_gap: How many numbers each sequence skips; default 0
         :param replace: `all`: each set and map of the batch loses the entries that the batch does not have. `all_but_first`: the same, for a batch that begins in the middle of a set or map. Default: entries are only added
         """

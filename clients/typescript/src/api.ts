@@ -158,7 +158,7 @@ export class Backup extends Group {
    * @param body Whole frames of a backup, without the first
    */
   async restoreRecords(body: Uint8Array | string, options: {
-    /** Writes only while the restore with this id is unfinished */
+    /** Writes only while this node serves the restore with this id */
     id?: string | models.Int64;
     /** How many numbers each sequence skips; default 0 */
     sequence_gap?: number;
