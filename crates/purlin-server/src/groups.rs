@@ -8,8 +8,8 @@ pub(crate) use self::present::*;
 mod present {
     use purlin::{
         Node,
-        consensus::{Raft, Role},
-        coordination::CoordinationCapability,
+        consensus::{ManageError, Raft, Role},
+        coordination::{CoordinationCapability, catalogue::MAIN},
     };
     use purlin_api::{
         cluster::AlarmReport,
@@ -47,6 +47,12 @@ mod present {
 
     pub(crate) async fn is_cut_off(node: &Node, within: std::time::Duration) -> bool {
         front::is_cut_off(&ClusterHost::of(node.host()), within).await
+    }
+
+    /// Whether a majority of `main` answers, or the node has no such group.
+    pub(crate) async fn reaches_majority(node: &Node, within: std::time::Duration) -> bool {
+        let Some(raft) = node.raft() else { return true };
+        !matches!(raft.confirm_majority(MAIN, within).await, Err(ManageError::NoQuorum(_)))
     }
 
     pub(crate) fn has_failed_link(node: &Node) -> bool {
@@ -166,6 +172,10 @@ mod present {
 
     pub(crate) async fn is_cut_off(_: &Node, _: std::time::Duration) -> bool {
         false
+    }
+
+    pub(crate) async fn reaches_majority(_: &Node, _: std::time::Duration) -> bool {
+        true
     }
 
     pub(crate) fn has_failed_link(_: &Node) -> bool {

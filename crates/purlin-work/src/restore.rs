@@ -1,5 +1,7 @@
 //! Restores the kinds of a backup, and compares its pages with the store.
 
+use std::collections::BTreeMap;
+
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use purlin_work_engine::{
     Command, JobFilter, JobId, JobRef, JobView, Query, QueryResult, RefusalKind, jobs_in_backup,
@@ -70,11 +72,56 @@ impl Work {
         self.send_adoptions(&[command]).await.map(drop)
     }
 
-    /// Lists the unfinished jobs of a backup page that the store lacks, and whose unique key an unfinished job has
-    /// taken since the backup. Each comes with the id of that job.
+    /// Removes from a backup page the jobs that must not be loaded, and returns each with the reason. `has_jobs` says whether
+    /// the store had jobs before the restore. Pass the pages in their order.
     #[doc(hidden)]
     #[purlin_macros::compiled_once]
-    pub async fn taken_keys(&self, page: &[u8]) -> Result<Vec<(JobId, JobId)>, WorkError> {
+    pub async fn refuse_jobs(
+        &self,
+        page: &mut Vec<u8>,
+        has_jobs: bool,
+    ) -> Result<BTreeMap<JobId, String>, WorkError> {
+        if Command::raise_tokens_after_restore(page, 0).is_some() {
+            self.inner.refused_jobs.lock().clear();
+        }
+        let taken = if has_jobs { self.taken_keys(page).await? } else { Vec::new() };
+        let reason = |holder| {
+            format!(
+                "the cluster's job {holder} has its unique key: cancel that job, or do without this one"
+            )
+        };
+        let mut refused =
+            BTreeMap::from_iter(taken.into_iter().map(|(id, holder)| (id, reason(holder))));
+        if refused.is_empty() && self.inner.refused_jobs.lock().is_empty() {
+            return Ok(refused);
+        }
+        for (id, awaited) in Command::waits_in_page(page) {
+            let is_refused = self.inner.refused_jobs.lock().contains(&awaited);
+            if is_refused
+                && self.find(awaited.into()).await?.is_some()
+                && self.find(id.into()).await?.is_none()
+            {
+                refused.insert(
+                    id,
+                    format!("it waits for job {awaited}, whose id a different job has"),
+                );
+            }
+        }
+        self.inner.refused_jobs.lock().extend(refused.keys());
+        *page =
+            Command::page_without(std::mem::take(page), &Vec::from_iter(refused.keys().copied()));
+        Ok(refused)
+    }
+
+    /// Notes that the store has refused the jobs `ids` of a backup, for [`Work::refuse_jobs`].
+    #[doc(hidden)]
+    pub fn note_refused(&self, ids: &[JobId]) {
+        self.inner.refused_jobs.lock().extend(ids);
+    }
+
+    /// Lists the unfinished jobs of a backup page that the store lacks, and whose unique key an unfinished job has
+    /// taken since the backup. Each comes with the id of that job.
+    async fn taken_keys(&self, page: &[u8]) -> Result<Vec<(JobId, JobId)>, WorkError> {
         let taken_at = Command::time_of_page(page).unwrap_or(u64::MAX);
         let holder = async |saved: JobView| {
             let Some(key) = saved.unique_key.filter(|_| !saved.state.is_ended()) else {

@@ -261,7 +261,7 @@ impl Plan {
             None => output.note("the node runs an earlier release: clients are not kept away, and the result is not compared"),
             Some(state) if state.only != self.targets.only => {
                 self.edit.pending = Selection { only: state.only.clone(), skip: Vec::new() };
-                output.note(&format!("continuing an earlier restore with {}", self.edit.pending));
+                output.note(&format!("continuing an earlier restore with {}; its other parts are not compared again", self.edit.pending));
                 rest = Some(self.input.verify(&self.edit, drop).map_err(unreadable)?);
             }
             Some(_) => {}
@@ -348,27 +348,38 @@ async fn finish(upload: &mut Upload<'_>, backup: &Backup, targets: &Selection) -
     failed.extend(markers.iter().cloned());
     let programs = &backup.programs;
     let pauses = upload.state.as_ref().is_some_and(|it| it.holds_work);
-    let narrow = |state: &mut Option<RestoreState>, only: Vec<String>| {
+    let narrow = |state: &mut Option<RestoreState>, failed: &[String], only: Vec<String>| {
         let Some(state) = state else { return };
         // Clients have used a merged part before, and the operator may have to correct its data.
         let is_open = |part: &&String| {
-            markers.contains(part) || state.merged.iter().any(|it| it == kind_of(part))
+            *part == PROGRAMS
+                || markers.contains(part)
+                || state.merged.iter().any(|it| it == kind_of(part))
         };
         state.skip = targets.skip.iter().chain(failed.iter().filter(is_open)).cloned().collect();
         (state.only, state.pages_done) = (only, 0);
     };
     if !programs.is_empty() {
-        narrow(&mut upload.state, [&failed[..], &[PROGRAMS.to_owned()]].concat());
+        narrow(&mut upload.state, &failed, [&failed[..], &[PROGRAMS.to_owned()]].concat());
         upload.record().await?;
     }
     for batch in programs {
         upload.send(batch.clone(), None).await?;
     }
+    // Otherwise only a restore of all parts could start the program, and that would undo their later writes.
+    failed.extend(
+        upload
+            .report
+            .failed
+            .keys()
+            .any(|it| it.starts_with("program "))
+            .then(|| PROGRAMS.to_owned()),
+    );
     if !failed.is_empty() {
-        narrow(&mut upload.state, failed.clone());
+        narrow(&mut upload.state, &failed, failed.clone());
         return upload.record().await;
     } else if pauses {
-        narrow(&mut upload.state, targets.only.clone());
+        narrow(&mut upload.state, &failed, targets.only.clone());
         upload.state.iter_mut().for_each(|it| it.is_paused = true);
         return upload.record().await;
     } else if let Some(state) = &upload.state {

@@ -75,7 +75,9 @@ fn a_conflicting_program_makes_the_restore_incomplete() {
     user.expect_exit(0, "run web -- sleep 999");
     assert!(user.expect_exit(3, &format!("{RESTORE} --overwrite")).contains("program web"));
     assert_eq!(user.expect_exit(0, "kv get config/limit"), "100");
+    user.expect_exit(0, "kv put config/limit 200");
     user.expect_exit(0, &format!("{RESTORE} --overwrite --skip-programs"));
+    assert_eq!(user.expect_exit(0, "kv get config/limit"), "200");
 }
 
 #[test]

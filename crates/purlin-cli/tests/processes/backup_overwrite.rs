@@ -5,7 +5,7 @@ use std::fs;
 use crate::{
     backup::{with_backup_of, with_data, with_history, with_small_memory},
     monitoring::request,
-    support::{Cluster, TIMEOUT, code_and_output, wait_until},
+    support::{Cluster, Sandbox, TIMEOUT, code_and_output, wait_until},
 };
 
 #[test]
@@ -221,4 +221,45 @@ fn two_scopes_that_have_removed_the_same_first_stream_are_not_confused() {
     }
     assert!(new.sandbox.expect_exit(3, "restore file --overwrite").contains("has other events"));
     assert!(new.sandbox.expect_exit(0, "eventstore export").contains("Added"));
+}
+
+#[test]
+fn a_job_keeps_waiting_for_a_dependency_that_overwrite_has_refused() {
+    let cluster = Cluster::start(1);
+    let (user, charge) = (&cluster.sandbox, "jobs enqueue charge --unique ada");
+    user.wait_for_output(charge, "");
+    for line in [
+        "jobs enqueue ship --depends-on 1",
+        "backup file",
+        "jobs cancel 2",
+        "jobs cancel 1",
+        "jobs delete 2",
+        "jobs delete 1",
+        charge,
+    ] {
+        user.expect_exit(0, line);
+    }
+    user.expect_exit(3, "restore file --overwrite");
+    for line in ["jobs cancel 3", "restore file --overwrite"] {
+        user.expect_exit(0, line);
+    }
+    assert_eq!(user.json("jobs show 2")["job"]["state"], "waiting");
+}
+
+#[test]
+fn overwrite_keeps_the_later_dead_letters_of_a_pipeline() {
+    let sandbox = Sandbox::new();
+    let work =
+        "pipelines.copy = {source = {events = 'default'}, sink = {table = 'users', key = ['id']}}";
+    fs::write(sandbox.path("work.toml"), work).unwrap();
+    let cluster = Cluster::start_with(sandbox, 1, &["--work", "work.toml"]);
+    let user = &cluster.sandbox;
+    for (number, then) in [(1, "backup file"), (2, "restore file --overwrite"), (3, "pipeline ls")]
+    {
+        user.wait_for_output(&format!(r#"eventstore append all Sent {{"letter":{number}}}"#), "");
+        user.wait_for_output("pipeline dead-letters copy", &format!(r#""letter":{number}"#));
+        user.expect_exit(0, then);
+    }
+    assert!(user.expect_exit(0, "pipeline audit copy").contains("3 stored"));
+    assert!(user.expect_exit(0, "pipeline dead-letters copy").contains(r#""letter":2"#));
 }

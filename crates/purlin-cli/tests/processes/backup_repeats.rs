@@ -215,3 +215,23 @@ fn a_set_is_not_restored_again_while_the_node_that_may_have_it_is_down() {
     new.start_node(3);
     new.sandbox.wait_for_output(&restore, "1 CRDT");
 }
+
+#[test]
+fn a_restarted_node_does_not_continue_a_restore_without_the_other_members() {
+    let (mut cluster, restore) = with_failed_table(Cluster::start(3), "");
+    cluster.sandbox.expect_exit(0, "table delete users 2");
+    let pid = cluster.pid(3);
+    cluster.signal(3, Signal::SIGKILL);
+    wait_until("the node has ended", TIMEOUT, || has_exited(pid).then_some(()));
+    cluster.sandbox.wait_for_output(&format!("--node {} {restore}", cluster.url(1)), "1 row");
+    for node in [1, 2] {
+        cluster.signal(node, Signal::SIGSTOP);
+    }
+    cluster.start_node(3);
+    wait_for_refusal(&cluster, &format!("--node {} {restore}", cluster.url(3)), "majority");
+    let record = fs::read_to_string(cluster.dir().join("n3/data/restore")).unwrap();
+    assert!(record.contains("skip tables/users"), "{record}");
+    for node in [1, 2] {
+        cluster.signal(node, Signal::SIGCONT);
+    }
+}

@@ -82,6 +82,7 @@ impl PipelinesService {
         let Some(store) = store else { return Ok(()) };
         for pipeline in &pipelines {
             store.remove_ledgers(pipeline).await?;
+            Box::pin(store.recount_letters(pipeline)).await?;
         }
         Ok(())
     }

@@ -249,6 +249,36 @@ impl Store {
         erased(self.tables.transact(delete)).await
     }
 
+    /// Corrects the totals of the letters. A restore replaces the totals, and keeps the letters that its backup lacks.
+    pub(crate) async fn recount_letters(&self, pipeline: &str) -> Result<()> {
+        let (mut count, mut bytes, mut last) = (0, 0, 0);
+        loop {
+            let (rows, next) = self.letters(pipeline, Some(last), 1_000).await?;
+            count += rows.len() as u64;
+            bytes += rows.iter().map(|it| it.bytes as u64).sum::<u64>();
+            last = rows.last().map_or(last, |it| it.id);
+            if next.is_none() {
+                break;
+            }
+        }
+        let correct = |tx: Transaction| async move {
+            match tx.get(&self.pipelines, pipeline).await? {
+                Some(row)
+                    if (row.letters, row.letter_bytes) != (count, bytes)
+                        || row.last_letter < last =>
+                {
+                    let last_letter = row.last_letter.max(last);
+                    tx.put(
+                        &self.pipelines,
+                        &PipelineRow { letters: count, letter_bytes: bytes, last_letter, ..row },
+                    )
+                }
+                _ => Ok(()),
+            }
+        };
+        Ok(erased(self.tables.transact(correct)).await?)
+    }
+
     /// Returns the rows of the first letters, as many as the limits allow, and creates those that are new.
     async fn begin_letters(
         &self,
@@ -268,6 +298,11 @@ impl Store {
                 space => space?,
             }
             totals.last_letter += 1;
+            // An abandoned restore can leave letters that are newer than the totals.
+            while tx.get(&self.letters, &(pipeline.to_owned(), totals.last_letter)).await?.is_some()
+            {
+                totals.last_letter += 1;
+            }
             totals.letters += 1;
             totals.letter_bytes += new.bytes as u64;
             rows.push(self.add_chunk(

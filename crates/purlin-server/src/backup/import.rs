@@ -21,6 +21,8 @@ use crate::{groups, host::NodeAdapter};
 const COUNTER_MAX: u64 = 1 << 62;
 /// How long a restore waits for a new cluster to found its history.
 const HISTORY_WITHIN: Duration = Duration::from_secs(8);
+/// How long a repetition waits for the group `main`.
+const MAJORITY_WITHIN: Duration = Duration::from_secs(10);
 
 /// Begins a restore of `selection`. With an `id`, it records the restore or returns the record of an earlier attempt.
 pub(crate) async fn begin(
@@ -38,6 +40,14 @@ pub(crate) async fn begin(
     };
     // Only a restore of everything may replace the record, because that keeps its parts closed.
     let may_replace = id.is_some() && request.overwrite && selection.is_all();
+    // A node that has restarted may have the record of a restore that has ended since, and no contact with the others yet.
+    if node.host().restoring().unfinished().as_ref().is_some_and(continues) {
+        node.host().fetch_marks().await;
+        if !groups::reaches_majority(node, MAJORITY_WITHIN).await {
+            let detail = "this node reaches no majority of group main, so the restore may have ended without it: see `purlin status`";
+            return Err(state::unfinished(StatusCode::CONFLICT, detail.to_owned()));
+        }
+    }
     let takes_over = |record: &restoring::Record| match continues(record) {
         true => check_embedded(node, record, summary).is_ok(),
         false => may_replace,

@@ -134,14 +134,11 @@ pub(super) async fn write(node: &Node, page: &[u8]) -> Result<Vec<(String, Strin
     if is_first && !node.host().restoring().holds(JOBS) {
         store_retentions(node).await;
     }
-    let (work, mut page, mut missing) = (node.jobs(), page.to_vec(), Vec::new());
-    if node.host().restoring().is_merged(JOBS) {
-        let taken = work.taken_keys(&page).await.map_err(work_problem)?;
-        page = Command::page_without(page, &Vec::from_iter(taken.iter().map(|it| it.0)));
-        missing.extend(taken.iter().map(|(id, holder)| {
-            (format!("job {id}"), format!("the cluster's job {holder} has its unique key: cancel that job, or do without this one"))
-        }));
-    }
+    let (work, mut page) = (node.jobs(), page.to_vec());
+    let has_jobs = node.host().restoring().is_merged(JOBS);
+    let refused = work.refuse_jobs(&mut page, has_jobs).await.map_err(work_problem)?;
+    let mut missing =
+        Vec::from_iter(refused.into_iter().map(|(id, why)| (format!("job {id}"), why)));
     // The query waits until the store is open.
     work.query(Query::Status).await.map_err(work_problem)?;
     match Command::load_requests(&page) {
@@ -159,7 +156,7 @@ pub(super) async fn write(node: &Node, page: &[u8]) -> Result<Vec<(String, Strin
     if let Some(why) = load_jobs(work, page.clone()).await.map_err(work_problem)? {
         missing.extend(missing_jobs(work, &page, why).await.map_err(work_problem)?);
     }
-    if is_first && node.host().restoring().is_merged(JOBS) {
+    if is_first && has_jobs {
         Box::pin(work.skip_enqueued_ticks()).await.map_err(work_problem)?;
     }
     Ok(missing)
@@ -272,7 +269,10 @@ async fn missing_jobs(
 ) -> Result<Vec<(String, String)>, WorkError> {
     let named = |id| (format!("job {id}"), format!("its page of the backup was refused: {why}"));
     Ok(match Box::pin(work.missing_jobs(page)).await? {
-        Some(ids) => ids.into_iter().map(named).collect(),
+        Some(ids) => {
+            work.note_refused(&ids);
+            ids.into_iter().map(named).collect()
+        }
         None => vec![("jobs".to_owned(), why)],
     })
 }
@@ -297,6 +297,19 @@ mod tests {
         let why = load_jobs(&new, page.to_vec()).await.unwrap().unwrap();
         let missing = missing_jobs(&new, &page, why).await.unwrap();
         assert_eq!(Vec::from_iter(missing.iter().map(|it| &it.0)), ["job 2", "job 3"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_job_is_refused_if_a_different_job_has_the_id_of_its_dependency() {
+        let (old, new) = (TestWork::manual(), TestWork::manual());
+        old.job("charge", &()).await.unwrap();
+        old.job("ship", &()).depends_on([1]).await.unwrap();
+        new.job("probe", &()).await.unwrap();
+        let answer = old.query(Query::Backup { cursor: Some(2) }).await.unwrap();
+        let QueryResult::Backup { page, .. } = answer else { panic!() };
+        new.note_refused(&[1]);
+        let refused = new.refuse_jobs(&mut page.to_vec(), true).await.unwrap();
+        assert!(refused[&2].contains("waits for job 1"), "{refused:?}");
     }
 
     #[tokio::test(start_paused = true)]

@@ -157,13 +157,23 @@ impl Command {
         decoded.encoded()
     }
 
-    /// Returns the backup page `page` without the jobs `ids`.
+    /// Returns the backup page `page` without the jobs `ids`, for a restore that lacks some jobs. After its load, other jobs
+    /// keep waiting for the missing ones.
     #[doc(hidden)]
     #[must_use]
     pub fn page_without(page: Vec<u8>, ids: &[JobId]) -> Vec<u8> {
         let Ok(mut decoded) = decode(&page) else { return page };
         decoded.jobs.retain(|saved| !ids.contains(&saved.job.id));
+        decoded.is_last = false;
         decoded.encoded()
+    }
+
+    /// Lists each job of the backup page `page` with each job that it awaits.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn waits_in_page(page: &[u8]) -> Vec<(JobId, JobId)> {
+        let jobs = decode(page).map(|it| it.jobs).unwrap_or_default();
+        jobs.iter().flat_map(|it| it.awaited.iter().map(|id| (it.job.id, *id))).collect()
     }
 
     /// Returns the Unix time in milliseconds at which the backup page `page` was read. No job of the backup is newer.
