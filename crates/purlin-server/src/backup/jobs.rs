@@ -302,9 +302,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_job_is_refused_if_a_different_job_has_the_id_of_its_dependency() {
         let (old, new) = (TestWork::manual(), TestWork::manual());
-        old.job("charge", &()).await.unwrap();
-        old.job("ship", &()).depends_on([1]).await.unwrap();
-        new.job("probe", &()).await.unwrap();
+        old.job("charge", &()).enqueue().await.unwrap();
+        old.job("ship", &()).depends_on(1_u64).enqueue().await.unwrap();
+        new.job("probe", &()).enqueue().await.unwrap();
         let answer = old.query(Query::Backup { cursor: Some(2) }).await.unwrap();
         let QueryResult::Backup { page, .. } = answer else { panic!() };
         new.note_refused(&[1]);
