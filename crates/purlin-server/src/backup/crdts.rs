@@ -80,7 +80,7 @@ fn check_majority(node: &Node, unaware: &[String]) -> Result<(), String> {
     let is_absent = |member: &&&Member| {
         let error = unaware.iter().find_map(|it| it.strip_prefix(&format!("{}: ", member.name())));
         // An earlier release has no record.
-        member.state == State::Down || error.is_some_and(|it| !it.starts_with("no such method"))
+        member.state != State::Alive || error.is_some_and(|it| !it.starts_with("no such method"))
     };
     let absent = Vec::from_iter(members.iter().filter(is_absent).map(|it| it.name().as_str()));
     match absent.len() * 2 < members.len() {
