@@ -4,12 +4,10 @@ use std::fs;
 
 use nix::sys::signal::Signal;
 
-use crate::support::{Cluster, Sandbox, TIMEOUT, has_exited, wait_until, wait_until_or};
+use crate::support::{Cluster, Sandbox, TIMEOUT, wait_until, wait_until_or};
 
 fn restart(cluster: &mut Cluster, node: u16) {
-    let pid = cluster.pid(node);
     cluster.signal(node, Signal::SIGKILL);
-    wait_until("the node has exited", TIMEOUT, || has_exited(pid).then_some(()));
     cluster.start_node(node);
 }
 
@@ -37,8 +35,11 @@ fn a_revoked_node_stays_out_until_it_has_a_new_certificate() {
 
     restart(&mut cluster, 2);
     let log = || fs::read_to_string(dir.join("n3/log")).unwrap();
+    cluster.signal(3, Signal::SIGKILL);
+    // The list may have reached n3 before its connections were closed. It would then refuse to start.
+    drop(fs::remove_file(dir.join("n3/data/revocations.pem")));
     let before = log().len();
-    restart(&mut cluster, 3);
+    cluster.start_node(3);
     let is_told = || log()[before..].contains("the certificate of `n3` was revoked").then_some(());
     wait_until_or("n3 is told the reason", TIMEOUT, is_told, || cluster.logs());
     cluster.wait_for_state(2, "n1", "alive", TIMEOUT);
