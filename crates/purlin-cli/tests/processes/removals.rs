@@ -138,6 +138,16 @@ fn a_change_of_the_voters_of_main_ends_when_the_other_groups_have_followed() {
     assert_has_all_data(&cluster, 2);
 }
 
+#[test]
+fn a_voter_that_has_missed_its_removal_can_vote_again() {
+    let mut cluster = Cluster::start(3);
+    cluster.signal(3, Signal::SIGKILL);
+    wait_for(&cluster, 1, "raft members main --voters n1,n2", 0, "");
+    cluster.start_node(3);
+    wait_for(&cluster, 3, "status", 0, "voters n1 n2,");
+    wait_for(&cluster, 1, "raft members main --voters n1,n3", 0, "");
+}
+
 /// Starts n3 with an empty disk, and with `section` added to its configuration.
 fn replace_n3(cluster: &mut Cluster, section: &str) {
     wipe(cluster, 3);

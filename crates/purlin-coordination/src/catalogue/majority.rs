@@ -35,7 +35,7 @@ pub struct Majority {
     /// The nodes whose log has entries or is unopened, and the voters that did not reply.
     copies: BTreeSet<NodeName>,
     /// The voters that reply, but whose log is of no use to the group.
-    impaired: BTreeSet<NodeName>,
+    pub(super) impaired: BTreeSet<NodeName>,
 }
 
 /// Returns the replica with the most recent members: that of the leader, or else the newest log.
@@ -107,7 +107,11 @@ impl Survey {
                 .map(|it| &it.0)
                 .filter(|it| !self.replicas.contains_key(*it));
             let copies = copies.map(|(node, _)| *node).chain(silent).cloned().collect();
-            let impaired = replicas.iter().filter(|(_, it)| it.cannot_vote() && !it.is_excluded);
+            // A log that has missed its removal still lists itself as a voter.
+            let is_voter = |node: &NodeName| voters.iter().flatten().any(|it| it.0 == *node);
+            let impaired = replicas
+                .iter()
+                .filter(|(node, it)| is_voter(node) && it.cannot_vote() && !it.is_excluded);
             let impaired = BTreeSet::from_iter(impaired.map(|(node, _)| (*node).clone()));
             let will_vote = |node: &NodeName| {
                 let has_replied = self.replicas.contains_key(node) || assumed.contains(node);

@@ -60,10 +60,8 @@ impl Catalogue {
         }
         // A change may be the way out for a group that already lacks a reliable majority.
         present.tolerates(&Names::new())?;
-        let (impaired, working): (Names, Names) = staying.into_iter().partition(|node| {
-            let log = survey.replicas.get(node).and_then(|it| it.get(group));
-            disks.is_full(node) || log.is_some_and(|it| it.cannot_vote() && !it.is_excluded)
-        });
+        let (impaired, working): (Names, Names) =
+            staying.into_iter().partition(|it| disks.is_full(it) || present.impaired.contains(it));
         if !is_majority(&working, voters) {
             return Some(refusal(format!(
                 ", because the disk of {} is full, hangs or is damaged: see `purlin status`, or choose other voters",
