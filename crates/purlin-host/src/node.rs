@@ -190,6 +190,10 @@ impl Host {
         self.0.runtime.get_or_init(Handle::current);
         #[cfg(feature = "cluster")]
         self.follow_restores().map_err(|source| Failure { name: "restore", source })?;
+        #[cfg(feature = "cluster")]
+        Box::pin(self.check_disk())
+            .await
+            .map_err(|why| Failure { name: "restore", source: why.into() })?;
         for slot in &self.0.slots {
             if slot.deferred.is_none() {
                 slot.start(self).await?;

@@ -3,6 +3,7 @@
 //! The record cannot be in a Raft group, because a cluster may have none. Each node keeps it in a file, and
 //! `spread` sends it to the others.
 
+mod holder;
 mod marks;
 #[cfg(feature = "cluster")]
 mod spread;
@@ -21,9 +22,12 @@ use std::{
 
 use purlin_core::watch;
 
-pub use self::marks::Mark;
+pub use self::{holder::Holder, marks::Mark};
 #[cfg(feature = "cluster")]
-pub use self::takeover::{Permit, Takeover};
+pub use self::{
+    spread::Unaware,
+    takeover::{Permit, Takeover},
+};
 use crate::{Alarm, selection::Selection};
 
 const FORMAT: &str = "1";
@@ -71,9 +75,14 @@ pub struct Record {
     pub node: Option<String>,
     /// The cluster address of [`Record::node`]. A restarted member does not know the nodes that are down.
     pub node_addr: Option<SocketAddr>,
-    /// The node that may have restored CRDTs which the other members lack. They would double if another
-    /// node restored them too, so this outlasts the restore.
-    pub importer: Option<String>,
+    /// The node that may have restored CRDTs which the other members lack. It outlasts the restore.
+    pub importer: Option<Holder>,
+    /// The node whose embedded stores the restore fills. It outlasts a restore that is abandoned.
+    pub embedded: Option<Holder>,
+    /// Identifies the node whose backup [`Record::embedded`] has.
+    pub embedded_source: u64,
+    /// Whether [`Record::embedded`] belongs to this restore.
+    pub fills_embedded: bool,
     /// When the restore began, as a Unix time in microseconds.
     pub began_at: u64,
     /// When each kind of part was last restored, as a Unix time in microseconds. It outlasts the restore, because
@@ -89,6 +98,7 @@ impl Record {
         let mut text = format!("{FORMAT}\nversion {}\npages {}\n", self.version, self.pages_done);
         writeln!(text, "began {}", self.began_at).expect("a string accepts any write");
         text += if self.is_paused { "paused yes\n" } else { "" };
+        text += if self.fills_embedded { "fills yes\n" } else { "" };
         let single = [("id", &self.id), ("description", &self.description)];
         text += if self.held.is_some() { "holds yes\n" } else { "" };
         let held = self.held.clone().unwrap_or_default();
@@ -102,7 +112,16 @@ impl Record {
         ];
         let listed = lists.into_iter().flat_map(|(name, all)| all.iter().map(move |it| (name, it)));
         let addr = self.node_addr.map(|it| it.to_string());
-        let nodes = [("node", &self.node), ("addr", &addr), ("importer", &self.importer)];
+        let [importer, embedded] =
+            [&self.importer, &self.embedded].map(|it| it.as_ref().map(Holder::to_string));
+        let source = embedded.is_some().then(|| self.embedded_source.to_string());
+        let nodes = [
+            ("node", &self.node),
+            ("addr", &addr),
+            ("importer", &importer),
+            ("embedded", &embedded),
+            ("embedded_source", &source),
+        ];
         let nodes = nodes.into_iter().filter_map(|(name, node)| Some((name, node.as_ref()?)));
         for (name, value) in single.into_iter().chain(listed).chain(nodes) {
             let value = value.replace(char::is_control, " ");
@@ -128,6 +147,7 @@ impl Record {
                 "pages" => record.pages_done = value.parse().ok()?,
                 "began" => record.began_at = value.parse().ok()?,
                 "paused" => record.is_paused = true,
+                "fills" => record.fills_embedded = true,
                 "id" => value.clone_into(&mut record.id),
                 "description" => value.clone_into(&mut record.description),
                 "holds" => record.held = Some(Selection::default()),
@@ -139,7 +159,9 @@ impl Record {
                 "merged" => record.merged.push(value.to_owned()),
                 "node" => record.node = Some(value.to_owned()),
                 "addr" => record.node_addr = Some(value.parse().ok()?),
-                "importer" => record.importer = Some(value.to_owned()),
+                "importer" => record.importer = Some(Holder::decode(value)?),
+                "embedded" => record.embedded = Some(Holder::decode(value)?),
+                "embedded_source" => record.embedded_source = value.parse().ok()?,
                 "restored" | "mark" => {
                     let (key, number) = value.split_once(' ')?;
                     let all =
@@ -213,7 +235,9 @@ impl Restoring {
     /// Returns the record that follows the end of a restore.
     #[must_use]
     pub fn ended(&self) -> Record {
-        Record { importer: self.0.record.borrow().importer.clone(), ..Record::default() }
+        let Record { importer, embedded, embedded_source, marks, .. } =
+            self.0.record.borrow().clone();
+        Record { importer, embedded, embedded_source, marks, ..Record::default() }
     }
 
     /// Returns the version of the record, also after the restore has ended.
@@ -286,7 +310,10 @@ mod tests {
             held: Some(Selection::parse(Some("jobs"), None).unwrap()),
             node: Some("n1".to_owned()),
             node_addr: "10.0.0.1:7400".parse().ok(),
-            importer: Some("n2".to_owned()),
+            importer: Some(Holder { node: "n2".to_owned(), disk: 6 }),
+            embedded: Some(Holder { node: "n1".to_owned(), disk: 7 }),
+            embedded_source: 8,
+            fills_embedded: true,
             began_at: 4,
             restored_at: [("jobs".to_owned(), 9)].into(),
             marks: [("jobs/used".to_owned(), 2)].into(),
@@ -295,8 +322,9 @@ mod tests {
 
     #[test]
     fn the_encoding_of_the_record_is_fixed() {
-        let text = "1\nversion 5\npages 3\nbegan 4\nholds yes\nid 7f\ndescription the backup of a\nonly events\n\
-                    only tables/a\nskip events/b\nselected events\nmerged keys\nheld jobs\nnode n1\naddr 10.0.0.1:7400\nimporter n2\nrestored jobs 9\nmark jobs/used 2\n";
+        let text = "1\nversion 5\npages 3\nbegan 4\nfills yes\nholds yes\nid 7f\ndescription the backup of a\nonly events\n\
+                    only tables/a\nskip events/b\nselected events\nmerged keys\nheld jobs\nnode n1\naddr 10.0.0.1:7400\nimporter n2 6\n\
+                    embedded n1 7\nembedded_source 8\nrestored jobs 9\nmark jobs/used 2\n";
         assert_eq!((record().encode().as_str(), Record::decode(text)), (text, Some(record())));
     }
 

@@ -11,6 +11,7 @@
 mod contents;
 pub(crate) mod crdts;
 mod cut;
+mod embedded;
 pub(crate) mod export;
 mod flags;
 mod format;

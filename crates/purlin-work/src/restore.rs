@@ -1,6 +1,6 @@
 //! Restores the kinds of a backup, and compares its pages with the store.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use purlin_work_engine::{
@@ -12,6 +12,14 @@ use crate::{Kind, Work, WorkError, adoption, store::StoreError};
 
 /// The lookups of a restore that run at once.
 pub(crate) const LOOKUPS_MAX: usize = 64;
+
+/// What a restore remembers of the earlier pages of its jobs.
+#[derive(Debug, Default)]
+pub(crate) struct Progress {
+    refused: BTreeSet<JobId>,
+    /// The result of telling the store that a restore has begun.
+    announced: Option<Result<(), WorkError>>,
+}
 
 /// Whether two stores have the same job under one id.
 pub(crate) fn is_same(own: &JobView, saved: &JobView) -> bool {
@@ -72,6 +80,20 @@ impl Work {
         self.send_adoptions(&[command]).await.map(drop)
     }
 
+    /// Tells the store of the restore, before it loads the first unfinished workflow. That workflow then takes the signals
+    /// again which the store has received since the backup. Fails as [`Work::restore_requests`] does.
+    #[doc(hidden)]
+    #[purlin_macros::compiled_once]
+    pub async fn announce_restore(&self, page: &[u8]) -> Result<(), WorkError> {
+        if !Command::has_unfinished_workflow(page) {
+            return Ok(());
+        } else if let Some(announced) = self.inner.restore.lock().announced.clone() {
+            return announced;
+        }
+        let announced = self.restore_requests(Command::LoadRequests { replies: Vec::new() }).await;
+        self.inner.restore.lock().announced.insert(announced).clone()
+    }
+
     /// Removes from a backup page the jobs that must not be loaded, and returns each with the reason. `has_jobs` says whether
     /// the store had jobs before the restore. Pass the pages in their order.
     #[doc(hidden)]
@@ -82,7 +104,7 @@ impl Work {
         has_jobs: bool,
     ) -> Result<BTreeMap<JobId, String>, WorkError> {
         if Command::raise_tokens_after_restore(page, 0).is_some() {
-            self.inner.refused_jobs.lock().clear();
+            *self.inner.restore.lock() = Progress::default();
         }
         let taken = if has_jobs { self.taken_keys(page).await? } else { Vec::new() };
         let reason = |holder| {
@@ -92,14 +114,37 @@ impl Work {
         };
         let mut refused =
             BTreeMap::from_iter(taken.into_iter().map(|(id, holder)| (id, reason(holder))));
-        if refused.is_empty() && self.inner.refused_jobs.lock().is_empty() {
+        if has_jobs {
+            self.refuse_waiting_jobs(page, &mut refused).await?;
+        }
+        let all = &mut self.inner.restore.lock().refused;
+        all.extend(refused.keys());
+        if all.is_empty() {
             return Ok(refused);
         }
+        *page =
+            Command::page_without(std::mem::take(page), &Vec::from_iter(refused.keys().copied()));
+        Ok(refused)
+    }
+
+    /// Adds the jobs of a backup page to `refused` that would take the result of a different job.
+    async fn refuse_waiting_jobs(
+        &self,
+        page: &[u8],
+        refused: &mut BTreeMap<JobId, String>,
+    ) -> Result<(), WorkError> {
+        let last = jobs_in_backup(page).unwrap_or_default().last().map_or(0, |it| it.id);
+        let taken_at = Command::time_of_page(page).unwrap_or(0);
         for (id, awaited) in Command::waits_in_page(page) {
-            let is_refused = self.inner.refused_jobs.lock().contains(&awaited);
-            if is_refused
-                && self.find(awaited.into()).await?.is_some()
+            let is_refused = self.inner.restore.lock().refused.contains(&awaited);
+            // A job of a later page cannot be compared yet. It is a child, or an earlier job with the child's unique key.
+            let may_be_same = |own: JobView| {
+                own.parent == Some(id) || (own.unique_key.is_some() && own.created_at <= taken_at)
+            };
+            if (is_refused || awaited > last)
                 && self.find(id.into()).await?.is_none()
+                && let Some(own) = self.find(awaited.into()).await?
+                && (is_refused || !may_be_same(own))
             {
                 refused.insert(
                     id,
@@ -107,16 +152,13 @@ impl Work {
                 );
             }
         }
-        self.inner.refused_jobs.lock().extend(refused.keys());
-        *page =
-            Command::page_without(std::mem::take(page), &Vec::from_iter(refused.keys().copied()));
-        Ok(refused)
+        Ok(())
     }
 
     /// Notes that the store has refused the jobs `ids` of a backup, for [`Work::refuse_jobs`].
     #[doc(hidden)]
     pub fn note_refused(&self, ids: &[JobId]) {
-        self.inner.refused_jobs.lock().extend(ids);
+        self.inner.restore.lock().refused.extend(ids);
     }
 
     /// Lists the unfinished jobs of a backup page that the store lacks, and whose unique key an unfinished job has

@@ -1,7 +1,6 @@
 //! [`Work`]: a node's handle to its store and its runner.
 
 use std::{
-    collections::BTreeSet,
     fmt,
     future::Future,
     pin::Pin,
@@ -19,9 +18,7 @@ use purlin_host::restoring::Restoring;
 use purlin_services::keeper::safety_margin;
 #[cfg(feature = "postgres")]
 use purlin_work_engine::JobRef;
-use purlin_work_engine::{
-    Command, JobId, Query, QueryResult, Reply, RequestKey, RunnerId, RunnerSpec,
-};
+use purlin_work_engine::{Command, Query, QueryResult, Reply, RequestKey, RunnerId, RunnerSpec};
 use tokio::{
     sync::{mpsc, oneshot},
     time::{sleep, timeout},
@@ -123,8 +120,8 @@ pub struct Work {
 pub(crate) struct Inner {
     pub(crate) store: Arc<dyn Store>,
     pub(crate) restoring: Restoring,
-    /// The jobs that the last restore through this node has refused.
-    pub(crate) refused_jobs: Mutex<BTreeSet<JobId>>,
+    /// The state of the last restore through this node.
+    pub(crate) restore: Mutex<crate::restore::Progress>,
     /// The identity and lease of the first session, without kinds.
     pub(crate) runner: RunnerSpec,
     pub(crate) request_timeout: Duration,
@@ -197,7 +194,7 @@ impl Work {
             store,
             history: settings.history,
             restoring: settings.restoring,
-            refused_jobs: Mutex::default(),
+            restore: Mutex::default(),
             runner: RunnerSpec { id, lease_ms: millis(lease), ..RunnerSpec::default() },
             request_timeout,
             keys,

@@ -363,18 +363,12 @@ async fn finish(upload: &mut Upload<'_>, backup: &Backup, targets: &Selection) -
         narrow(&mut upload.state, &failed, [&failed[..], &[PROGRAMS.to_owned()]].concat());
         upload.record().await?;
     }
+    let refused_before = upload.report.failed.len();
     for batch in programs {
         upload.send(batch.clone(), None).await?;
     }
     // Otherwise only a restore of all parts could start the program, and that would undo their later writes.
-    failed.extend(
-        upload
-            .report
-            .failed
-            .keys()
-            .any(|it| it.starts_with("program "))
-            .then(|| PROGRAMS.to_owned()),
-    );
+    failed.extend((upload.report.failed.len() > refused_before).then(|| PROGRAMS.to_owned()));
     if !failed.is_empty() {
         narrow(&mut upload.state, &failed, failed.clone());
         return upload.record().await;

@@ -246,13 +246,32 @@ fn a_job_keeps_waiting_for_a_dependency_that_overwrite_has_refused() {
     assert_eq!(user.json("jobs show 2")["job"]["state"], "waiting");
 }
 
-#[test]
-fn overwrite_keeps_the_later_dead_letters_of_a_pipeline() {
+/// Starts a node whose pipeline `copy` makes a dead letter of each event without an `id`.
+fn with_failing_pipeline() -> Cluster {
     let sandbox = Sandbox::new();
     let work =
         "pipelines.copy = {source = {events = 'default'}, sink = {table = 'users', key = ['id']}}";
     fs::write(sandbox.path("work.toml"), work).unwrap();
-    let cluster = Cluster::start_with(sandbox, 1, &["--work", "work.toml"]);
+    Cluster::start_with(sandbox, 1, &["--work", "work.toml"])
+}
+
+#[test]
+fn overwrite_replaces_no_dead_letter_of_another_cluster() {
+    let (old, new) = (with_failing_pipeline(), with_failing_pipeline());
+    for (user, text) in [(&old.sandbox, "saved"), (&new.sandbox, "own")] {
+        user.wait_for_output(&format!(r#"eventstore append all Sent {{"letter":"{text}"}}"#), "");
+        user.wait_for_output("pipeline dead-letters copy", &format!(r#":"{text}""#));
+    }
+    old.sandbox.expect_exit(0, &format!("backup {}", new.sandbox.path("file").display()));
+    let said = new.sandbox.expect_exit(3, "restore file --only pipelines --overwrite");
+    assert!(said.contains("a different dead letter 1"), "{said}");
+    let letter = new.sandbox.expect_exit(0, "pipeline dead-letters copy");
+    assert!(letter.contains(r#":"own""#), "{letter}");
+}
+
+#[test]
+fn overwrite_keeps_the_later_dead_letters_of_a_pipeline() {
+    let cluster = with_failing_pipeline();
     let user = &cluster.sandbox;
     for (number, then) in [(1, "backup file"), (2, "restore file --overwrite"), (3, "pipeline ls")]
     {

@@ -5,8 +5,9 @@ use std::{fs, process::Stdio};
 use nix::sys::signal::Signal;
 
 use crate::{
+    catalogue::set_first_voters,
     monitoring::request,
-    support::{Cluster, Sandbox, TIMEOUT, code_and_output, has_exited, wait_until},
+    support::{Cluster, Sandbox, TIMEOUT, code_and_output, wait_until},
 };
 
 /// Returns a cluster whose restore has failed for a table that had data, with the command that repeats it.
@@ -112,23 +113,76 @@ fn a_restore_is_not_repeated_or_abandoned_while_its_node_is_frozen() {
     cluster.sandbox.wait_for_output(&at_first(&restore), "1 row");
 }
 
-#[test]
-fn a_restore_into_an_embedded_store_continues_on_the_same_node() {
+const RESTORE: &str = "restore file --overwrite";
+
+/// Returns three nodes with embedded jobs. A restore through n3 has brought back the job 1, and failed for a table.
+fn with_embedded_job() -> Cluster {
     let mut sandbox = Sandbox::new();
     sandbox.env.push(("PURLIN_WORK__STORE", "embedded".to_owned()));
-    let cluster = Cluster::start_with(sandbox, 2, &[]);
-    let at = |node, line: &str| format!("--node {} {line}", cluster.url(node));
-    let (user, enqueue) = (&cluster.sandbox, "jobs enqueue mail --unique ada");
-    user.wait_for_output(&at(2, enqueue), "");
-    for line in ["backup file --only jobs", "jobs cancel 1", "jobs delete 1", enqueue] {
-        user.expect_exit(0, &at(2, line));
+    let cluster = Cluster::start_with(sandbox, 3, &[]);
+    cluster.sandbox.wait_for_output(&at(&cluster, 3, "table create users --key id --unique n"), "");
+    for line in [
+        "jobs enqueue mail --after 1h",
+        r#"table put users {"id":1,"n":0}"#,
+        "backup file",
+        "jobs cancel 1",
+        "jobs delete 1",
+        "table delete users 1",
+        r#"table put users {"id":2,"n":0}"#,
+    ] {
+        cluster.sandbox.expect_exit(0, &at(&cluster, 3, line));
     }
-    let restore = "restore file --overwrite";
-    user.expect_exit(3, &at(2, restore));
-    user.expect_exit(0, &at(2, "jobs cancel 2"));
-    user.expect_exit(0, &at(1, restore));
-    user.expect_exit(0, &at(2, "jobs show 1"));
-    user.expect_exit(1, &at(1, "jobs show 1"));
+    cluster.sandbox.expect_exit(3, &at(&cluster, 3, RESTORE));
+    cluster.sandbox.expect_exit(0, "table delete users 2");
+    cluster
+}
+
+fn at(cluster: &Cluster, node: u16, line: &str) -> String {
+    format!("--node {} {line}", cluster.url(node))
+}
+
+#[test]
+fn a_restore_into_an_embedded_store_continues_on_the_same_node_even_if_it_was_abandoned() {
+    for before in ["members", "restore --abandon"] {
+        let cluster = with_embedded_job();
+        for (node, code, line) in
+            [(1, 0, before), (1, 0, RESTORE), (3, 0, "jobs show 1"), (1, 1, "jobs show 1")]
+        {
+            cluster.sandbox.expect_exit(code, &at(&cluster, node, line));
+        }
+    }
+}
+
+#[test]
+fn a_repetition_restores_the_complete_embedded_parts_again_if_their_disk_is_lost() {
+    let mut cluster = with_embedded_job();
+    cluster.signal(3, Signal::SIGKILL);
+    fs::remove_dir_all(cluster.dir().join("n3/data")).unwrap();
+    cluster.start_node(3);
+    cluster.sandbox.wait_for_output(&at(&cluster, 3, RESTORE), "1 job");
+    cluster.sandbox.expect_exit(0, &at(&cluster, 3, "jobs show 1"));
+}
+
+#[test]
+fn a_forgotten_node_does_not_start_with_data_that_another_has_restored_again() {
+    let mut cluster = with_embedded_job();
+    cluster.signal(3, Signal::SIGKILL);
+    wait_for_refusal(&cluster, &at(&cluster, 1, RESTORE), "purlin forget n3");
+    for line in ["--node n1 forget n3", &at(&cluster, 1, RESTORE), &at(&cluster, 1, "jobs show 1")]
+    {
+        cluster.sandbox.wait_for_output(line, "");
+    }
+    let start = format!("node --data {}", cluster.dir().join("n3").display());
+    assert!(cluster.sandbox.expect_exit(1, &start).contains("forgotten during a restore"));
+    fs::remove_dir_all(cluster.dir().join("n3/data")).unwrap();
+    cluster.start_node(3);
+    cluster.wait_for_state(3, "n1", "alive", TIMEOUT);
+}
+
+#[test]
+fn a_repetition_does_not_end_a_pause() {
+    let (cluster, _) = with_failed_table(Cluster::start(1), " --paused");
+    assert!(cluster.sandbox.expect_exit(1, RESTORE).contains("repeat it with --paused"));
 }
 
 #[test]
@@ -196,16 +250,14 @@ fn a_set_is_not_restored_again_while_the_node_that_may_have_it_is_down() {
     old.sandbox.wait_for_output("set add colours red", "");
     old.sandbox.expect_exit(0, &format!("backup {}", new.sandbox.path("file").display()));
     new.sandbox.wait_for_output("--node n1 kv ls", "");
-    let restore = format!("--node {} restore file --only crdts --overwrite", new.url(1));
-    new.sandbox.wait_for_output(&format!("{restore} --paused"), "");
+    let restore = format!("--node {} restore file --only crdts --overwrite --paused", new.url(1));
+    new.sandbox.wait_for_output(&restore, "");
     let record = new.dir().join("n1/data/restore");
     for node in [1, 3] {
-        let pid = new.pid(node);
         new.signal(node, Signal::SIGKILL);
-        wait_until("the node has ended", TIMEOUT, || has_exited(pid).then_some(()));
     }
     // Makes it the record of a restore whose node has died during an import.
-    let text = fs::read_to_string(&record).unwrap().replace("paused yes", "importer n3");
+    let text = fs::read_to_string(&record).unwrap().replace("paused yes", "importer n3 1");
     fs::write(record, text).unwrap();
     new.start_node(1);
     new.sandbox.wait_for_output(&format!("--node {} members", new.url(1)), "down");
@@ -220,9 +272,7 @@ fn a_set_is_not_restored_again_while_the_node_that_may_have_it_is_down() {
 fn a_restarted_node_does_not_continue_a_restore_without_the_other_members() {
     let (mut cluster, restore) = with_failed_table(Cluster::start(3), "");
     cluster.sandbox.expect_exit(0, "table delete users 2");
-    let pid = cluster.pid(3);
     cluster.signal(3, Signal::SIGKILL);
-    wait_until("the node has ended", TIMEOUT, || has_exited(pid).then_some(()));
     cluster.sandbox.wait_for_output(&format!("--node {} {restore}", cluster.url(1)), "1 row");
     for node in [1, 2] {
         cluster.signal(node, Signal::SIGSTOP);
@@ -234,4 +284,29 @@ fn a_restarted_node_does_not_continue_a_restore_without_the_other_members() {
     for node in [1, 2] {
         cluster.signal(node, Signal::SIGCONT);
     }
+}
+
+#[test]
+fn a_restarted_node_without_raft_does_not_continue_a_restore_alone() {
+    let mut cluster = Cluster::start(2);
+    for node in [1, 2] {
+        cluster.signal(node, Signal::SIGKILL);
+        set_first_voters(&cluster, node, "");
+        fs::remove_dir_all(cluster.dir().join(format!("n{node}/data"))).unwrap();
+    }
+    [1, 2].into_iter().for_each(|node| cluster.start_node(node));
+    cluster.wait_for_state(1, "n2", "alive", TIMEOUT);
+    let restore = at(&cluster, 1, "restore file --overwrite --paused");
+    for line in [&at(&cluster, 1, "set add colours red"), &at(&cluster, 1, "backup file"), &restore]
+    {
+        cluster.sandbox.wait_for_output(line, "");
+    }
+    [1, 2].into_iter().for_each(|node| cluster.signal(node, Signal::SIGKILL));
+    // Makes it the record of an interrupted restore.
+    let record = cluster.dir().join("n1/data/restore");
+    fs::write(&record, fs::read_to_string(&record).unwrap().replace("paused yes\n", "")).unwrap();
+    cluster.start_node(1);
+    wait_for_refusal(&cluster, &restore, "reached no other member");
+    cluster.start_node(2);
+    cluster.sandbox.wait_for_output(&restore, "1 CRDT");
 }

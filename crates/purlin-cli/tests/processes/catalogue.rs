@@ -63,7 +63,8 @@ pub(crate) fn set_first_voters(cluster: &Cluster, node: u16, voters: &str) {
     let line = config.lines().find(|line| line.starts_with("voters")).unwrap();
     fs::write(
         path,
-        config.replace(line, &format!("voters = {:?}", Vec::from_iter(voters.split(',')))),
+        config
+            .replace(line, &format!("voters = {:?}", Vec::from_iter(voters.split_terminator(',')))),
     )
     .unwrap();
 }

@@ -9,7 +9,7 @@ pub enum Mark {
     Used,
     /// That member has an HTTP server, through which an operator can restore the store or accept its loss.
     Restorable,
-    /// When the operator last accepted the loss of the tables.
+    /// When the operator last accepted the loss of the tables. For a disk, how often its node was forgotten.
     Lost,
     /// Gets the value of [`Mark::Lost`] once the tables exist again.
     Replaced,
@@ -19,6 +19,10 @@ pub enum Mark {
     Failover,
     /// When the last restore of the part ended.
     Restored,
+    /// Gets the value of [`Mark::Lost`] when a forgotten [`Holder`](super::Holder) runs again.
+    Returned,
+    /// Another node has restored the data of a [`Holder`](super::Holder) again.
+    Discarded,
 }
 
 impl Mark {
@@ -32,6 +36,8 @@ impl Mark {
             Self::Timeline => "timeline",
             Self::Failover => "failover",
             Self::Restored => "restored",
+            Self::Returned => "returned",
+            Self::Discarded => "discarded",
         };
         format!("{part}/{name}")
     }

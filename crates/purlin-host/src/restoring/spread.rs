@@ -7,12 +7,12 @@ use std::{
 };
 
 use purlin_cluster::{MemberCallError, Selector};
-use purlin_core::{NodeId, watch};
+use purlin_core::{NodeId, NodeName, watch};
 use purlin_net::rpc::{CallError, Method, Rejection};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Mark, Record};
-use crate::{BoxError, Host, WeakHost};
+use crate::{BoxError, Host, WeakHost, node::Stage};
 
 pub(crate) const METHOD: &str = "purlin.restore";
 /// Sends a record, and returns the receiver's, which is at least as new.
@@ -22,6 +22,9 @@ pub(super) const CALL_WITHIN: Duration = Duration::from_secs(3);
 const JOIN_WITHIN: Duration = Duration::from_secs(10);
 /// How soon a neighbour that has started gets the record of an unfinished restore, and of an ended one.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+
+/// The members that have not received a record, each with the cause.
+pub type Unaware = Vec<(NodeName, MemberCallError)>;
 
 #[doc(hidden)]
 impl Host {
@@ -47,7 +50,7 @@ impl Host {
         })?;
         self.serve_takeovers(rpc)?;
         let changed = self.restoring().0.record.subscribe();
-        let (weak, stopped) = (self.downgrade(), self.reached(crate::node::Stage::Stopping));
+        let (weak, stopped) = (self.downgrade(), self.reached(Stage::Stopping));
         tokio::spawn(async move {
             tokio::select! {
                 biased;
@@ -60,7 +63,7 @@ impl Host {
 
     /// Replaces the record on this node and on all members that answer. Returns those that cannot follow it.
     #[purlin_macros::compiled_once]
-    pub async fn record_restore(&self, record: Record) -> Result<Vec<String>, String> {
+    pub async fn record_restore(&self, record: Record) -> Result<Unaware, String> {
         loop {
             let version = self.next_record_version();
             let failures = self.send_record(Record { version, ..record.clone() }).await?;
@@ -77,7 +80,7 @@ impl Host {
 
     /// Offers `record` to this node and to all members. Returns those that did not answer.
     #[purlin_macros::compiled_once]
-    pub(super) async fn send_record(&self, mut record: Record) -> Result<Vec<String>, String> {
+    pub(super) async fn send_record(&self, mut record: Record) -> Result<Unaware, String> {
         let rpc = self.rpc().map_err(|error| error.to_string())?;
         let restored_at = self.restoring().0.record.borrow().restored_at.clone();
         for (kind, earlier) in restored_at {
@@ -91,7 +94,7 @@ impl Host {
             match reply {
                 Ok(theirs) => self.accept(&theirs).await?,
                 Err(MemberCallError::Myself(_)) => {}
-                Err(error) => failures.push(format!("{}: {error}", member.name)),
+                Err(error) => failures.push((member.name, error)),
             }
         }
         Ok(failures)
@@ -133,9 +136,14 @@ impl Host {
     async fn merge(&self, other: Record) {
         let _saving = self.restoring().0.saving.lock().await;
         let known = self.restoring().0.record.borrow().clone();
-        let record = known.clone().merged_with(other);
+        let mut record = known.clone().merged_with(other);
         if record == known {
             return;
+        } else if let Some(why) = Box::pin(self.note_return(&mut record)).await {
+            // The newer record could open the stores.
+            record = Record { marks: record.marks, ..known };
+            tracing::error!("{why}");
+            self.advance_to(Stage::StopRequested);
         }
         let text = record.encode();
         // The stores must also open if the disk is full.

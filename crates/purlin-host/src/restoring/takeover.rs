@@ -16,7 +16,7 @@ use tokio::{
 
 use super::{
     Record, Restoring,
-    spread::{CALL_WITHIN, EXCHANGE},
+    spread::{CALL_WITHIN, EXCHANGE, Unaware},
 };
 use crate::{BoxError, Host};
 
@@ -101,7 +101,7 @@ impl Host {
         &self,
         takeover: Takeover,
         record: Record,
-    ) -> Result<Vec<String>, String> {
+    ) -> Result<Unaware, String> {
         let expect = async |version| {
             self.fetch_record().await?;
             match self.restoring().version() == version {
@@ -114,8 +114,7 @@ impl Host {
         expect(takeover.next).await.map(|()| unaware)
     }
 
-    /// Removes the node `name` from the record, because the operator has removed it for good. Returns whether the record
-    /// had it.
+    /// Notes in the record that the operator has removed the node `name` for good. Returns whether the record waited for it.
     ///
     /// # Errors
     /// As [`Host::replace_restore`].
@@ -123,10 +122,7 @@ impl Host {
     pub async fn forget_in_restore(&self, name: &str) -> Result<bool, String> {
         let without_node = || {
             let mut record = self.restoring().0.record.borrow().clone();
-            let was_serving = record.node.take_if(|it| it == name).is_some();
-            // The pages in its embedded stores are lost.
-            record.pages_done *= u64::from(!was_serving);
-            (record.importer.take_if(|it| it == name).is_some() || was_serving).then_some(record)
+            record.forget(name).then_some(record)
         };
         if without_node().is_none() {
             return Ok(false);

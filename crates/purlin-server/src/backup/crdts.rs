@@ -6,10 +6,11 @@ use axum::http::StatusCode;
 use bytes::Bytes;
 use purlin::{
     Node,
-    host::restoring::{self, Record},
+    host::restoring::{self, Holder, Record, Unaware},
 };
-use purlin_cluster::{Member, State};
-use purlin_core::{Advice, NodeName};
+use purlin_cluster::{Member, MemberCallError, State};
+use purlin_core::Advice;
+use purlin_net::rpc::CallError;
 use purlin_replica::{ExportedEntry, ReplicaSet, StateError};
 use purlin_route::{Problem, replica};
 use tokio::time::{Instant, sleep};
@@ -42,14 +43,15 @@ pub(super) async fn write(
     replace: Replace,
     report: &mut RestoreReport,
 ) -> Result<(), Problem> {
-    let (set, me, restoring) = (node.crdt(), &node.id().name, node.host().restoring());
+    let (set, restoring) = (node.crdt(), node.host().restoring());
     let Some((first, record)) = entries.first().zip(restoring.unfinished()) else {
         return import(ReplicaSet::import, node, set, entries, replace, report).await;
     };
-    let is_down =
-        |name: &NodeName| node.cluster().view().get(name).is_none_or(|it| it.state != State::Alive);
     let batch = format!("value {} and its batch", first.key.escape_ascii());
-    if let Some(other) = record.importer.as_ref().and_then(|it| it.parse().ok()).filter(is_down) {
+    let me = node.host().as_holder().await.map_err(state::not_recorded)?;
+    let absent = record.importer.clone().filter(|it| is_down(node, &it.node));
+    if let Some(Holder { node: other, .. }) = absent.as_ref().filter(|it| !record.is_forgotten(it))
+    {
         let why = format!(
             "{other} is down and may have restored them, so counters and texts could double: start {other}, or run `purlin forget {other}` and wipe its disk"
         );
@@ -57,30 +59,38 @@ pub(super) async fn write(
         return Ok(());
     }
     wait_for_replicas(node).await?;
-    let unaware =
-        state::record(node, Record { importer: Some(me.to_string()), ..record.clone() }).await?;
+    let mut importing = Record { importer: Some(me), ..record.clone() };
+    let unaware = state::record(node, importing.clone()).await?;
     if let Err(why) = check_majority(node, &unaware) {
         report.failed.insert(batch, why);
         return state::record(node, record).await.map(drop);
+    } else if let Some(forgotten) = absent {
+        importing.discard(&forgotten);
+        state::record(node, importing).await?;
     }
     import(ReplicaSet::import, node, set, entries, replace, report).await?;
     let is_replicated =
-        set.status().lag.iter().all(|lag| lag.writes == 0 || is_down(&lag.node.name));
+        set.status().lag.iter().all(|lag| lag.writes == 0 || is_down(node, lag.node.name.as_str()));
     match restoring.unfinished().filter(|_| is_replicated) {
         Some(record) => state::record(node, Record { importer: None, ..record }).await.map(drop),
         None => Ok(()),
     }
 }
 
-/// Checks that more than half of the members have the record, so that each later attempt finds it. `unaware` has the error of
-/// each member that was called and lacks it.
-fn check_majority(node: &Node, unaware: &[String]) -> Result<(), String> {
+pub(super) fn is_down(node: &Node, name: &str) -> bool {
+    let view = node.cluster().view();
+    name.parse().ok().and_then(|it| view.get(&it)).is_none_or(|it| it.state != State::Alive)
+}
+
+/// Checks that more than half of the members have the record, so that each later attempt finds it.
+fn check_majority(node: &Node, unaware: &Unaware) -> Result<(), String> {
     let view = node.cluster().view();
     let members = Vec::from_iter(view.members.iter().filter(|it| it.state != State::Left));
     let is_absent = |member: &&&Member| {
-        let error = unaware.iter().find_map(|it| it.strip_prefix(&format!("{}: ", member.name())));
+        let error = unaware.iter().find(|it| it.0 == *member.name()).map(|it| &it.1);
         // An earlier release has no record.
-        member.state != State::Alive || error.is_some_and(|it| !it.starts_with("no such method"))
+        member.state != State::Alive
+            || error.is_some_and(|it| !matches!(it, MemberCallError::Call(CallError::NoMethod(_))))
     };
     let absent = Vec::from_iter(members.iter().filter(is_absent).map(|it| it.name().as_str()));
     match absent.len() * 2 < members.len() {

@@ -3,13 +3,14 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use axum::http::StatusCode;
-use purlin::host::{Page, restoring, selection::Selection};
+use purlin::host::{Page, known_members, restoring, selection::Selection};
 use purlin_core::WallTime;
 use purlin_route::Problem;
 
 use super::{
     contents,
     crdts::{self, Replace},
+    embedded::Embedded,
     export::{Snapshot, history, partial_node},
     format::{BackupCounts, BackupSummary, Record, RestoreReport, RestoreRequest},
     loss,
@@ -40,32 +41,39 @@ pub(crate) async fn begin(
     };
     // Only a restore of everything may replace the record, because that keeps its parts closed.
     let may_replace = id.is_some() && request.overwrite && selection.is_all();
-    // A node that has restarted may have the record of a restore that has ended since, and no contact with the others yet.
-    if node.host().restoring().unfinished().as_ref().is_some_and(continues) {
-        node.host().fetch_marks().await;
-        if !groups::reaches_majority(node, MAJORITY_WITHIN).await {
-            let detail = "this node reaches no majority of group main, so the restore may have ended without it: see `purlin status`";
+    if let Some(record) = node.host().restoring().unfinished().filter(continues) {
+        check_contact(node).await?;
+        if record.held.is_some() && !pauses {
+            let detail = "this restore has begun with --paused: repeat it with --paused, and then run `purlin restore --resume`";
             return Err(state::unfinished(StatusCode::CONFLICT, detail.to_owned()));
         }
     }
-    let takes_over = |record: &restoring::Record| match continues(record) {
-        true => check_embedded(node, record, summary).is_ok(),
-        false => may_replace,
+    let embedded = Embedded::of(node, summary, &selection).await?;
+    let takes_over = |record: &restoring::Record| {
+        (continues(record) || may_replace) && embedded.check(record, continues(record)).is_ok()
     };
     let takeover = state::take_over(node, takes_over).await?;
     let ended = || node.host().restoring().ended();
     let paused = node.host().restoring().unfinished().filter(|it| pauses && it.is_paused);
     let lost = loss::lost(node).await;
     let filled = loss::filled(node, lost.clone(), summary, &selection).await?;
-    let record = match (node.host().restoring().unfinished(), id) {
-        (Some(record), Some(id)) if continues(&record) => {
-            check_embedded(node, &record, summary)?;
+    let mut record = match (node.host().restoring().unfinished(), id) {
+        (Some(mut record), Some(id)) if continues(&record) => {
+            if embedded.check(&record, true)? {
+                // The embedded parts begin again, in stores that the first attempt has not checked.
+                let found = Box::pin(find_data(node, request, &embedded.parts, &lost)).await?;
+                record.merged.retain(|it| !embedded.parts.may_have(it));
+                record.merged.extend(found.merged);
+                record.pending.only = record.pending.clone().widened(&embedded.parts).only;
+                record.pages_done = 0;
+            }
             restoring::Record { id: id.to_owned(), ..record }
         }
         (Some(record), Some(_)) if paused.is_none() && !may_replace => {
             return Err(state::unfinished(StatusCode::CONFLICT, record.explain()));
         }
         _ => {
+            embedded.check(&ended(), false)?;
             let raises_all = may_repeat_numbers(node, summary);
             let merged = prepare(host, request, (&selection, raises_all), &lost).await?;
             let began_at = host.wall().as_millis() * 1_000;
@@ -92,12 +100,14 @@ pub(crate) async fn begin(
             }
         }
     };
+    embedded.claim(&mut record);
     let (name, addr) = (node.id().name.to_string(), node.transport().advertise());
     let record = restoring::Record { node: Some(name), node_addr: Some(addr), ..record };
     let is_new = node.host().restoring().unfinished().is_none();
     let served = node.host().restoring().serve_command(&record.id).await;
     let _permit = served.map_err(|why| state::unfinished(StatusCode::CONFLICT, why))?;
     let unaware = state::replace(node, takeover, record.clone()).await?;
+    let unaware = unaware.iter().map(|(name, error)| format!("{name}: {error}")).collect();
     // A cron tick or a client may have written a job since the check, and its id would be one of the backup's.
     if is_new
         && !request.overwrite
@@ -106,7 +116,7 @@ pub(crate) async fn begin(
     {
         let jobs = Selection { only: vec![contents::JOBS.to_owned()], skip: Vec::new() };
         if Snapshot::survey(node, jobs, false).await.is_ok_and(|it| it.counts.jobs > 0) {
-            state::record(node, ended()).await?;
+            state::record(node, state::completed(node)).await?;
             return Err(not_empty("a job"));
         }
     }
@@ -114,41 +124,24 @@ pub(crate) async fn begin(
     Ok(RestoreReport { state: Some(RestoreState::of(record)), unaware, ..RestoreReport::default() })
 }
 
-/// Whether the unfinished `restore` writes to a store that no other node shares.
-#[cfg_attr(
-    not(any(feature = "work", feature = "tables")),
-    expect(unused_variables, reason = "no store is embedded")
-)]
-fn is_embedded(node: &purlin::Node, restore: &restoring::Record, summary: &BackupSummary) -> bool {
-    // `skip` also has the failed parts that are open.
-    let pending = Selection { only: restore.pending.only.clone(), skip: Vec::new() };
-    #[cfg(feature = "work")]
-    if summary.counts.jobs > 0 && pending.has(contents::JOBS) && super::jobs::is_embedded(node) {
-        return true;
-    }
-    #[cfg(feature = "tables")]
-    if summary.parts.iter().any(|it| it == "tables") && pending.may_have("tables/") {
-        let tables = node.host().get::<purlin::tables::TablesCapability>();
-        return tables.is_ok_and(|it| it.tables().store() == "embedded");
-    }
-    false
-}
-
-/// Refuses to continue `restore` if another node has begun it in an embedded store. Both nodes would run the jobs.
-fn check_embedded(
-    node: &purlin::Node,
-    restore: &restoring::Record,
-    summary: &BackupSummary,
-) -> Result<(), Problem> {
-    match restore.node.as_deref().filter(|it| *it != node.id().name.as_str()) {
-        Some(other) if is_embedded(node, restore, summary) => Err(refusal(
-            "partial_node",
-            format!(
-                "the restore has begun in the embedded stores of {other}: repeat it through that node. If its disk is lost, run `purlin forget {other}` first"
-            ),
-        )),
-        _ => Ok(()),
-    }
+/// Refuses a repetition through a node that may have restarted with the record of a restore that has ended since.
+async fn check_contact(node: &purlin::Node) -> Result<(), Problem> {
+    node.host().fetch_marks().await;
+    let known = node.host().data_dir().map(|it| known_members::names(it)).unwrap_or_default();
+    let detail = if !groups::reaches_majority(node, MAJORITY_WITHIN).await {
+        "this node reaches no majority of group main, so the restore may have ended without it: see `purlin status`".to_owned()
+    } else if let Some(other) = known.first()
+        && !groups::has_main(node)
+        && node.cluster().view().members.len() == 1
+    {
+        format!(
+            "this node has reached no other member since its start, so the restore may have ended without it: start one, such \
+             as {other}, or run `purlin restore --abandon` if they are gone"
+        )
+    } else {
+        return Ok(());
+    };
+    Err(state::unfinished(StatusCode::CONFLICT, detail))
 }
 
 /// Returns the entries of [`restoring::Record::restored_at`] for a restore that begins at `now_us`.
@@ -199,13 +192,58 @@ async fn prepare(
         let reason = format!("lacks the feature {name}, which the backup needs");
         return Err(partial_node(host.node(), &reason));
     }
+    let Found { merged, has_crdts } = find_data(host.node(), request, selection, lost).await?;
+    #[cfg(feature = "programs")]
+    if summary.counts.programs > 0 && host.node().programs().hosts().is_empty() {
+        let advice = "set exec.enabled, or pass --skip-programs";
+        return Err(refusal("no_program_host", format!("no node can run the programs: {advice}")));
+    }
+    // The next step needs all members of `main`, so each has the history before it is marked. One that lacked it
+    // would be refused as a disk from before the restore.
+    let may_mark = has_history(host).await;
+    #[cfg(feature = "coordination")]
+    // Raising the revision ends all watches, which the restore of one table into its own cluster must not do.
+    if (raises_all
+        || selection.has(contents::KEYS)
+        || selection.only.is_empty()
+        || selection.has(contents::PROGRAMS))
+        && !super::keys::begin(host.node(), summary).await?
+        && summary.counts.keys.max(summary.counts.sequences) > 0
+    {
+        return Err(refusal(
+            "raft_off",
+            "the backup has keys or sequences: set raft.voters".into(),
+        ));
+    }
+    // The cluster then also refuses disks without a history, whose replicas would count twice.
+    if may_mark && !has_crdts && summary.counts.crdts > 0 {
+        host.node().transport().mark_restored();
+    }
+    Ok(merged)
+}
+
+/// The data that a cluster has before a restore.
+struct Found {
+    /// The kinds of its parts.
+    merged: Vec<String>,
+    has_crdts: bool,
+}
+
+/// Reads what the parts `selection` have, and refuses if the restore must not be merged with that.
+async fn find_data(
+    node: &purlin::Node,
+    request: &RestoreRequest,
+    selection: &Selection,
+    lost: &[&str],
+) -> Result<Found, Problem> {
+    let summary = &request.summary;
     // Only a cut can read the application's Raft groups, and the ids of databases.
     let needs_cut = summary.parts.iter().any(|it| it == "coordination")
         || (request.overwrite
             && summary.job_store.as_ref().is_some_and(|it| it.starts_with("postgres")));
     let mut readable = selection.clone();
     readable.skip.extend(lost.iter().map(|it| (*it).to_owned()));
-    let own = Snapshot::survey(host.node(), readable, needs_cut).await?;
+    let own = Snapshot::survey(node, readable, needs_cut).await?;
     let (existing, parts) = (own.counts, &own.parts);
     let mut merged = Vec::from_iter(parts.iter().map(|it| contents::part_of(it).to_owned()));
     let mut found = Vec::from_iter(merged.iter().map(|name| format!("data of {name}")));
@@ -230,7 +268,7 @@ async fn prepare(
     }
     #[cfg(feature = "work")]
     if jobs > 0
-        && let Some(id) = super::jobs::find_stale(host.node(), summary, &own).await?
+        && let Some(id) = super::jobs::find_stale(node, summary, &own).await?
     {
         let detail = format!(
             "the jobs of this store, such as {id}, are from before the cluster used the store of the backup, so they may \
@@ -238,33 +276,7 @@ async fn prepare(
         );
         return Err(refusal("stale_jobs", detail));
     }
-    #[cfg(feature = "programs")]
-    if summary.counts.programs > 0 && host.node().programs().hosts().is_empty() {
-        let advice = "set exec.enabled, or pass --skip-programs";
-        return Err(refusal("no_program_host", format!("no node can run the programs: {advice}")));
-    }
-    // The next step needs all members of `main`, so each has the history before it is marked. One that lacked it
-    // would be refused as a disk from before the restore.
-    let may_mark = has_history(host).await;
-    #[cfg(feature = "coordination")]
-    // Raising the revision ends all watches, which the restore of one table into its own cluster must not do.
-    if (raises_all
-        || selection.has(contents::KEYS)
-        || selection.only.is_empty()
-        || selection.has(contents::PROGRAMS))
-        && !super::keys::begin(host.node(), summary).await?
-        && summary.counts.keys.max(summary.counts.sequences) > 0
-    {
-        return Err(refusal(
-            "raft_off",
-            "the backup has keys or sequences: set raft.voters".into(),
-        ));
-    }
-    // The cluster then also refuses disks without a history, whose replicas would count twice.
-    if may_mark && existing.crdts == 0 && summary.counts.crdts > 0 {
-        host.node().transport().mark_restored();
-    }
-    Ok(merged)
+    Ok(Found { merged, has_crdts: crdts > 0 })
 }
 
 fn not_empty(found: &str) -> Problem {
@@ -272,7 +284,7 @@ fn not_empty(found: &str) -> Problem {
     refusal("not_empty", format!("the cluster already has {found}: {advice}"))
 }
 
-fn refusal(code: &'static str, detail: String) -> Problem {
+pub(super) fn refusal(code: &'static str, detail: String) -> Problem {
     Problem::new(StatusCode::CONFLICT, code, "The cluster cannot take the backup", detail)
 }
 

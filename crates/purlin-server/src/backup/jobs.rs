@@ -153,7 +153,15 @@ pub(super) async fn write(node: &Node, page: &[u8]) -> Result<Vec<(String, Strin
     }
     let loaded = work.try_restore_kinds(&page).await;
     missing.extend(Box::pin(failure(node, "the options of job kinds", loaded)).await?);
-    if let Some(why) = load_jobs(work, page.clone()).await.map_err(work_problem)? {
+    // Only a backup with a cut has the keys of the signals that its workflows have received.
+    let restore = node.host().restoring().unfinished();
+    let is_cut = restore.is_some_and(|it| it.restored_at.get("jobs/ids") == Some(&it.began_at));
+    let announced = if is_cut { work.announce_restore(&page).await } else { Ok(()) };
+    let refusal = match Box::pin(failure(node, "workflows", announced)).await? {
+        Some((_, why)) => Some(why),
+        None => load_jobs(work, page.clone()).await.map_err(work_problem)?,
+    };
+    if let Some(why) = refusal {
         missing.extend(missing_jobs(work, &page, why).await.map_err(work_problem)?);
     }
     if is_first && has_jobs {
@@ -175,7 +183,7 @@ async fn failure(
             if matches!(super::cut::take(node).await, Ok(None)) {
                 tracing::warn!(
                     why,
-                    "{what} are not restored, because a member runs an earlier release"
+                    "a member runs an earlier release, which limits the restore of {what}"
                 );
                 return Ok(None);
             }
@@ -280,7 +288,7 @@ async fn missing_jobs(
 #[cfg(test)]
 mod tests {
     use purlin::work::{
-        engine::{Capacity, Retention},
+        engine::{Action, Capacity, Retention, Selection},
         testing::TestWork,
     };
 
@@ -310,6 +318,22 @@ mod tests {
         new.note_refused(&[1]);
         let refused = new.refuse_jobs(&mut page.to_vec(), true).await.unwrap();
         assert!(refused[&2].contains("waits for job 1"), "{refused:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_job_is_refused_if_a_different_job_has_the_id_of_one_that_it_awaits_on_a_later_page()
+    {
+        let (old, new) = (TestWork::manual(), TestWork::manual());
+        old.batch().job(old.job("resize", &())).enqueue().await.unwrap();
+        new.enqueue_all(["gone", "probe"].map(|kind| new.job(kind, &()))).await.unwrap();
+        for action in [Action::Cancel, Action::Delete] {
+            let (request, jobs) = (String::new(), Selection::Ids(vec![1]));
+            new.execute(Command::Act { request, action, jobs }).await.unwrap();
+        }
+        let answer = old.query(Query::Backup { cursor: Some(0) }).await.unwrap();
+        let QueryResult::Backup { page, .. } = answer else { panic!() };
+        let refused = new.refuse_jobs(&mut Command::page_without(page.to_vec(), &[2]), true).await;
+        assert!(refused.unwrap()[&1].contains("waits for job 2"));
     }
 
     #[tokio::test(start_paused = true)]

@@ -4,7 +4,7 @@ use axum::http::{StatusCode, Uri};
 use purlin::{
     Node,
     host::{
-        restoring::{Mark, Permit, Record, Takeover},
+        restoring::{Mark, Permit, Record, Takeover, Unaware},
         selection::Selection,
     },
 };
@@ -70,7 +70,7 @@ pub(crate) fn selection(node: &Node, params: &Params) -> Result<Selection, Probl
 }
 
 /// Stores `record` on all members. Returns those that cannot follow it.
-pub(super) async fn record(node: &Node, record: Record) -> Result<Vec<String>, Problem> {
+pub(super) async fn record(node: &Node, record: Record) -> Result<Unaware, Problem> {
     node.host().record_restore(record).await.map_err(not_recorded)
 }
 
@@ -88,7 +88,7 @@ pub(super) async fn replace(
     node: &Node,
     takeover: Takeover,
     record: Record,
-) -> Result<Vec<String>, Problem> {
+) -> Result<Unaware, Problem> {
     node.host().replace_restore(takeover, record).await.map_err(not_recorded)
 }
 
@@ -111,7 +111,9 @@ pub(crate) async fn update(node: &Node, state: RestoreState) -> Result<(), Probl
     let held = held.map(with_pipelines);
     let pending = held.clone().filter(|_| is_paused).unwrap_or(pending);
     let mut next = Record { pending, pages_done, is_paused, held, ..before.clone() };
-    next.node.take_if(|_| is_paused);
+    if is_paused {
+        (next.node, next.embedded) = (None, completed(node).embedded);
+    }
     mark_pipelines(node, &before, &mut next);
     record(node, next).await.map(drop)
 }
@@ -132,10 +134,18 @@ fn with_pipelines(mut held: Selection) -> Selection {
     held
 }
 
+/// Returns the record that follows a complete restore. Another node may then restore the same embedded data.
+pub(super) fn completed(node: &Node) -> Record {
+    let mut record = node.host().restoring().ended();
+    let restore = node.host().restoring().unfinished();
+    record.embedded.take_if(|_| restore.is_some_and(|it| it.fills_embedded));
+    record
+}
+
 /// Ends the restore of the command `id`, and returns its last state.
 pub(crate) async fn finish(node: &Node, id: &str) -> Result<RestoreState, Problem> {
     let _permit = permit(node, id).await?;
-    let (before, mut next) = (current(node)?, node.host().restoring().ended());
+    let (before, mut next) = (current(node)?, completed(node));
     mark_pipelines(node, &before, &mut next);
     record(node, next).await.map(|_| RestoreState::of(before))
 }

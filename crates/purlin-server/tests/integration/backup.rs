@@ -5,7 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use purlin::{
     Node,
-    host::{restoring::Record, selection::Selection},
+    host::{
+        restoring::{Holder, Record},
+        selection::Selection,
+    },
     net::{ChannelId, FaultRule, fault::Lane},
     replica::{Flag, Reason},
 };
@@ -98,13 +101,17 @@ async fn a_counter_is_not_restored_without_a_majority_of_the_members() {
     assert_counter_waits_for_n2(2, None, "do not answer: n2").await;
 }
 
+fn holder(node: &str) -> Holder {
+    Holder { node: node.to_owned(), ..Holder::default() }
+}
+
 async fn assert_counter_waits_for_n2(nodes: usize, importer: Option<&str>, refusal: &str) {
     let cluster = TestCluster::start(nodes).await;
     let node = &cluster.nodes[&1];
     node.crdt().add("visits", 7).unwrap();
     let backup = Backup::parse(send(node, Method::GET, "/v1/backup", Bytes::new()).await).unwrap();
     node.crdt().remove("visits").unwrap();
-    let interrupted = Record { importer: importer.map(str::to_owned), ..restore_of("crdts") };
+    let interrupted = Record { importer: importer.map(holder), ..restore_of("crdts") };
     node.host().record_restore(interrupted).await.unwrap();
     let repeat = async || {
         let report = send(node, Method::POST, "/v1/restore/records", backup.data[0].clone()).await;
@@ -155,8 +162,8 @@ async fn a_restore_waits_for_a_node_that_no_member_knows_until_it_is_forgotten()
     let node = &cluster.nodes[&1];
     node.crdt().add("visits", 7).unwrap();
     let backup = Backup::parse(send(node, Method::GET, "/v1/backup", Bytes::new()).await).unwrap();
-    let unknown = Some("n9".to_owned());
-    let interrupted = Record { node: unknown.clone(), importer: unknown, ..restore_of("crdts") };
+    let (serving, importer) = (Some("n9".to_owned()), Some(holder("n9")));
+    let interrupted = Record { node: serving, importer, ..restore_of("crdts") };
     node.host().record_restore(interrupted).await.unwrap();
     let refusals = async || {
         let report = send(node, Method::POST, "/v1/restore/records", backup.data[0].clone()).await;

@@ -393,6 +393,9 @@ async fn write_rows(
     for saved @ Saved { table, version, ttl_ms, .. } in rows {
         let (table, json) = (&tables[table], Json::parse(&*saved.restored())?);
         let put = || table.put(&json).version(*version);
+        if *version > 0 {
+            super::markers::check_letter(&tx, table, &json).await?;
+        }
         match ttl_ms {
             _ if *version == 0 => tx.delete(table, &json)?,
             _ if super::markers::is_outdated(&tx, table, &json).await? => {}

@@ -62,6 +62,34 @@ pub(super) async fn is_outdated(
     Ok(tx.get(table, &table.key_of(row)?).await?.as_ref().and_then(number) > number(row))
 }
 
+/// Refuses `row` if it would replace another dead letter of a pipeline. Two clusters give their letters the same ids.
+pub(super) async fn check_letter(
+    tx: &Transaction,
+    table: &Table<Json>,
+    row: &Json,
+) -> Result<(), TableError> {
+    let (id, content) = match table.name() {
+        "purlin.pipeline-letters" => ("id", "fingerprint"),
+        "purlin.pipeline-chunks" => ("letter", "base64"),
+        _ => return Ok(()),
+    };
+    let Some(own) = tx.get(table, &table.key_of(row)?).await? else { return Ok(()) };
+    let [own, saved] = [&own, row]
+        .map(|it| serde_json::from_str::<serde_json::Value>(it.as_str()).unwrap_or_default());
+    if own[content] == saved[content] {
+        return Ok(());
+    }
+    let (pipeline, id) = (&own["pipeline"], &own[id]);
+    // An abandoned restore can leave chunks without their letter.
+    let Some(letters) = table.find_beside("pipeline-letters").await? else { return Ok(()) };
+    match tx.get(&letters, &Json::from_value(&serde_json::json!([pipeline, id]))?).await? {
+        Some(_) => Err(TableError::Duplicate(format!(
+            "the pipeline {pipeline} has a different dead letter {id}: replay or delete its letters"
+        ))),
+        None => Ok(()),
+    }
+}
+
 /// Makes the projections that own one of `restored` rebuild it. Its rows may be of two moments, which no checkpoint describes.
 pub(super) async fn outdate_checkpoints(
     restored: &[Table<Json>],

@@ -168,6 +168,14 @@ impl Command {
         decoded.encoded()
     }
 
+    /// Whether the backup page `page` has a workflow that can still take signals.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_unfinished_workflow(page: &[u8]) -> bool {
+        let is_one = |SavedJob { job, .. }: &SavedJob| job.workflow && !job.state.is_ended();
+        decode(page).is_ok_and(|it| it.jobs.iter().any(is_one))
+    }
+
     /// Lists each job of the backup page `page` with each job that it awaits.
     #[doc(hidden)]
     #[must_use]
@@ -351,6 +359,11 @@ impl Engine {
 
     fn load_job(&mut self, SavedJob { kind, queue, mut job, awaited }: SavedJob) {
         (job.kind, job.queue) = (self.intern_kind(&kind), self.intern_queue(&queue));
+        if job.workflow && !job.state.is_ended() && self.header.restored_at.is_some() {
+            job.flow_mut().loaded_at = self.header.restored_at;
+        } else if let Some(flow) = &mut job.flow {
+            flow.loaded_at = None;
+        }
         for id in awaited {
             self.waiters.insert((id, job.id));
             if self.job(id).is_ok_and(|job| job.state.is_ended()) {

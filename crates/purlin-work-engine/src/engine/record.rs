@@ -149,6 +149,9 @@ pub(super) struct Flow {
     /// Set while the workflow is suspended.
     #[n(7)]
     pub(super) wait: Option<Wait>,
+    /// The `restored_at` of the engine when a restore loaded the workflow. It lacks the earlier signals that its backup lacks.
+    #[n(8)]
+    pub(super) loaded_at: Option<u64>,
 }
 
 impl Job {

@@ -17,7 +17,8 @@ pub(super) type SavedRequest = (ByteArray<16>, ByteVec);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Requests {
-    /// The encoded fingerprints and replies, by the hash of the request key.
+    /// The encoded fingerprints and replies, by the hash of the request key. In a restored engine, its `restored_at`
+    /// follows the reply to a signal.
     replies: BTreeMap<u128, Box<[u8]>>,
     order: VecDeque<u128>,
     bytes: usize,
@@ -26,8 +27,10 @@ pub(super) struct Requests {
 impl Requests {
     pub(super) fn insert(&mut self, hash: u128, reply: Box<[u8]>) {
         self.bytes += ENTRY_BYTES + reply.len();
-        self.replies.insert(hash, reply);
-        self.order.push_back(hash);
+        match self.replies.insert(hash, reply) {
+            Some(replaced) => self.bytes -= ENTRY_BYTES + replaced.len(),
+            None => self.order.push_back(hash),
+        }
         while self.bytes > REQUEST_BYTES_MAX
             && let Some(oldest) = self.order.pop_front()
         {
@@ -45,14 +48,26 @@ impl Requests {
     }
 }
 
+/// Returns the fingerprint and the reply of an entry, and the time that follows them.
+fn decode(entry: &[u8]) -> Option<((u64, Reply), Option<u64>)> {
+    let mut decoder = minicbor::Decoder::new(entry);
+    Some((decoder.decode().ok()?, decoder.u64().ok()))
+}
+
 impl Engine {
     pub(super) fn load_requests(&mut self, replies: Vec<SavedRequest>) -> Reply {
         let count = replies.len() as u64;
-        self.header.restored_at = Some(self.header.now.wall_ms);
-        for (hash, reply) in replies {
+        let later = self.header.restored_at.map_or(0, |it| it.saturating_add(1));
+        self.header.restored_at = Some(self.header.now.wall_ms.max(later));
+        for (hash, entry) in replies {
             let hash = u128::from_be_bytes(*hash);
-            if !self.requests.replies.contains_key(&hash) {
-                self.requests.insert(hash, Vec::from(reply).into());
+            let own = self.requests.replies.get(&hash);
+            match decode(own.map_or(&entry, |it| it)) {
+                Some(((fingerprint, Reply::Done), _)) => {
+                    self.remember(hash, fingerprint, &Reply::Done);
+                }
+                _ if own.is_none() => self.requests.insert(hash, Vec::from(entry).into()),
+                _ => {}
             }
         }
         Reply::Changed { count, next: Some(self.header.last_id) }
@@ -60,10 +75,8 @@ impl Engine {
 
     pub(super) fn execute_once(&mut self, command: Command) -> Result<Reply> {
         let Some((hash, fingerprint)) = identify(&command) else { return self.execute(command) };
-        let stored = self.requests.replies.get(&hash);
-        if let Some(Ok((first, reply))) =
-            stored.map(|bytes| minicbor::decode::<(u64, Reply)>(bytes))
-        {
+        let stored = self.requests.replies.get(&hash).and_then(|it| decode(it));
+        if let Some(((first, reply), _)) = stored.filter(|(_, at)| !self.is_undone(&command, *at)) {
             if first != fingerprint {
                 return Err(Invalid.with(
                     "the request key was already used for a different request: use a new key",
@@ -72,10 +85,23 @@ impl Engine {
             return Ok(reply);
         }
         let reply = self.execute(command)?;
-        let mut bytes = Vec::new();
-        encode(&(fingerprint, &reply), &mut bytes);
-        self.requests.insert(hash, bytes.into());
+        self.remember(hash, fingerprint, &reply);
         Ok(reply)
+    }
+
+    fn remember(&mut self, hash: u128, fingerprint: u64, reply: &Reply) {
+        let mut bytes = Vec::new();
+        encode(&(fingerprint, reply), &mut bytes);
+        if let (Reply::Done, Some(at)) = (reply, self.header.restored_at) {
+            encode(&at, &mut bytes);
+        }
+        self.requests.insert(hash, bytes.into());
+    }
+
+    /// Whether a restore has brought back the workflow of a signal without it. `at` is the time in the signal's entry.
+    fn is_undone(&self, command: &Command, at: Option<u64>) -> bool {
+        let Command::Signal { to, .. } = command else { return false };
+        self.find(to).is_ok_and(|job| job.flow.as_ref().and_then(|it| it.loaded_at) > at)
     }
 }
 

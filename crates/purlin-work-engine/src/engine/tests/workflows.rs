@@ -153,6 +153,34 @@ fn the_retry_of_a_restored_workflow_skips_the_generations_of_its_original() {
 }
 
 #[test]
+fn a_workflow_that_a_restore_brings_back_takes_only_the_signals_that_it_lacks_again() {
+    let mut d = Driver::new();
+    let (deleted, kept) = (d.start(order()), d.start(order()));
+    let send = |d: &mut Driver, name: &str| {
+        for id in [deleted, kept] {
+            let (request, name) = (name.to_owned(), name.to_owned());
+            d.ok(Command::Signal { request, to: id.into(), name, payload: "1".into() });
+        }
+    };
+    send(&mut d, "before");
+    let pages = backup(&d.engine);
+    let QueryResult::Backup { page, .. } = d.engine.backup(Some(Query::REQUESTS)) else { panic!() };
+    send(&mut d, "after");
+    d.finish(deleted, discard());
+    d.act(Action::Delete, deleted);
+
+    d.ok(Command::LoadRequests { replies: Vec::new() });
+    for command in pages.into_iter().chain(Command::load_requests(&page)) {
+        d.ok(command);
+    }
+    ["before", "after", "after"].into_iter().for_each(|name| send(&mut d, name));
+    for id in [deleted, kept] {
+        let names = Vec::from_iter(d.detail(id).signals.into_iter().map(|it| it.name));
+        assert_eq!(names, ["before", "after"], "workflow {id}");
+    }
+}
+
+#[test]
 fn a_retry_keeps_the_journal_only_of_a_parked_workflow() {
     for (ending, steps) in [(Ending::Park { reason: "refund failed".into() }, 1), (discard(), 0)] {
         let mut d = Driver::new();
