@@ -67,9 +67,8 @@ pub fn has_met_any(data: &DataDir) -> bool {
     !matches!(data.read(FILE), Ok(None))
 }
 
-/// Lists the other members that the node knew last.
-#[must_use]
-pub fn names(data: &DataDir) -> Vec<NodeName> {
+/// Lists the other members that the node has stored.
+pub(crate) fn names(data: &DataDir) -> Vec<NodeName> {
     decode(&data.read(FILE).ok().flatten().unwrap_or_default()).into_keys().collect()
 }
 

@@ -79,7 +79,7 @@ pub struct Record {
     pub importer: Option<Holder>,
     /// The node whose embedded stores the restore fills. It outlasts a restore that is abandoned.
     pub embedded: Option<Holder>,
-    /// Identifies the node whose backup [`Record::embedded`] has.
+    /// Identifies the node whose jobs [`Record::embedded`] has, or is 0.
     pub embedded_source: u64,
     /// Whether [`Record::embedded`] belongs to this restore.
     pub fills_embedded: bool,

@@ -21,6 +21,7 @@ mod jobs;
 #[cfg(feature = "coordination")]
 mod keys;
 mod loss;
+mod members;
 mod parts;
 #[cfg(feature = "programs")]
 mod programs;

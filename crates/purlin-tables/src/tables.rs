@@ -1,7 +1,7 @@
 //! The groups of one node, and the tables in them.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     sync::{Arc, atomic::AtomicU64},
     time::Duration,
@@ -57,8 +57,8 @@ pub(crate) struct Inner {
     pub(crate) groups_max: usize,
     pub(crate) step_rows: usize,
     pub(crate) groups: Mutex<BTreeMap<String, Arc<Group>>>,
-    /// The tables whose changes the next backup includes, and the revision after which it does.
-    pub(crate) tails: Mutex<BTreeMap<String, u64>>,
+    /// The tables whose changes the next backup includes, each with the positions of its readers.
+    pub(crate) tails: Mutex<BTreeMap<String, BTreeSet<u64>>>,
     pub(crate) outboxes: Arc<Outboxes>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) tasks: FirstUse,

@@ -80,12 +80,12 @@ impl Work {
         self.send_adoptions(&[command]).await.map(drop)
     }
 
-    /// Tells the store of the restore, before it loads the first unfinished workflow. That workflow then takes the signals
-    /// again which the store has received since the backup. Fails as [`Work::restore_requests`] does.
+    /// Tells the store of the restore, before it loads the first workflow. It then replaces its earlier state of a workflow, and lets
+    /// one that returns take the later signals again. Fails as [`Work::restore_requests`] does.
     #[doc(hidden)]
     #[purlin_macros::compiled_once]
     pub async fn announce_restore(&self, page: &[u8]) -> Result<(), WorkError> {
-        if !Command::has_unfinished_workflow(page) {
+        if !Command::has_workflow(page) {
             return Ok(());
         } else if let Some(announced) = self.inner.restore.lock().announced.clone() {
             return announced;

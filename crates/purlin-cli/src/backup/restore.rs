@@ -272,6 +272,9 @@ impl Plan {
             upload.record().await?;
         }
         let backup = rest.as_ref().unwrap_or(&self.backup);
+        if args.overwrite && backup.contents.0.contains_key(PIPELINES) {
+            output.note("the pipelines return to their positions at the backup: a table sink writes the later messages again, also over rows that were changed since");
+        }
         let progress = progress_bar("{spinner} restoring  {bar:30} {percent}%  {elapsed}", output);
         progress.set_length(
             backup.data.iter().map(Bytes::len).sum::<usize>() as u64 + self.input.page_bytes,

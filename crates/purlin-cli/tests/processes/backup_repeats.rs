@@ -173,7 +173,7 @@ fn a_forgotten_node_does_not_start_with_data_that_another_has_restored_again() {
         cluster.sandbox.wait_for_output(line, "");
     }
     let start = format!("node --data {}", cluster.dir().join("n3").display());
-    assert!(cluster.sandbox.expect_exit(1, &start).contains("forgotten during a restore"));
+    assert!(cluster.sandbox.expect_exit(1, &start).contains("has continued on another disk"));
     fs::remove_dir_all(cluster.dir().join("n3/data")).unwrap();
     cluster.start_node(3);
     cluster.wait_for_state(3, "n1", "alive", TIMEOUT);
@@ -287,26 +287,81 @@ fn a_restarted_node_does_not_continue_a_restore_without_the_other_members() {
 }
 
 #[test]
-fn a_restarted_node_without_raft_does_not_continue_a_restore_alone() {
-    let mut cluster = Cluster::start(2);
-    for node in [1, 2] {
+fn a_restarted_minority_without_raft_restores_no_set_until_the_others_run_or_are_forgotten() {
+    let mut cluster = Cluster::start(4);
+    for node in 1..=4 {
         cluster.signal(node, Signal::SIGKILL);
         set_first_voters(&cluster, node, "");
         fs::remove_dir_all(cluster.dir().join(format!("n{node}/data"))).unwrap();
     }
-    [1, 2].into_iter().for_each(|node| cluster.start_node(node));
-    cluster.wait_for_state(1, "n2", "alive", TIMEOUT);
+    (1..=4).for_each(|node| cluster.start_node(node));
+    let members = cluster.dir().join("n1/data/members");
+    wait_until("n1 has stored the others", TIMEOUT, || {
+        fs::read_to_string(&members).ok().filter(|it| it.lines().count() == 3)
+    });
     let restore = at(&cluster, 1, "restore file --overwrite --paused");
     for line in [&at(&cluster, 1, "set add colours red"), &at(&cluster, 1, "backup file"), &restore]
     {
         cluster.sandbox.wait_for_output(line, "");
     }
-    [1, 2].into_iter().for_each(|node| cluster.signal(node, Signal::SIGKILL));
+    (1..=4).for_each(|node| cluster.signal(node, Signal::SIGKILL));
     // Makes it the record of an interrupted restore.
     let record = cluster.dir().join("n1/data/restore");
     fs::write(&record, fs::read_to_string(&record).unwrap().replace("paused yes\n", "")).unwrap();
-    cluster.start_node(1);
-    wait_for_refusal(&cluster, &restore, "reached no other member");
-    cluster.start_node(2);
+    (1..=2).for_each(|node| cluster.start_node(node));
+    wait_for_refusal(&cluster, &restore, "needs all members, and these do not answer: n3, n4");
+    cluster.sandbox.expect_exit(0, &at(&cluster, 1, "restore --abandon"));
+    wait_for_refusal(&cluster, &restore, "more than half");
+    cluster.start_node(3);
+    cluster.sandbox.expect_exit(0, &at(&cluster, 1, "forget n4"));
     cluster.sandbox.wait_for_output(&restore, "1 CRDT");
+}
+
+#[test]
+fn a_new_restore_does_not_discard_the_disk_of_an_abandoned_one() {
+    let mut cluster = with_embedded_job();
+    cluster.sandbox.expect_exit(0, &at(&cluster, 1, "restore --abandon"));
+    cluster.signal(3, Signal::SIGKILL);
+    for line in ["--node n1 forget n3", &at(&cluster, 1, RESTORE)] {
+        cluster.sandbox.wait_for_output(line, "");
+    }
+    cluster.start_node(3);
+    cluster.sandbox.wait_for_output(&at(&cluster, 3, "jobs show 1"), "mail");
+}
+
+#[test]
+fn the_unread_changes_of_a_table_outlast_two_restores() {
+    let start = || {
+        let sandbox = Sandbox::new();
+        let work = "pipelines.bills = {source = {table = 'orders'}, sink = {job = 'bill'}}";
+        fs::write(sandbox.path("work.toml"), work).unwrap();
+        Cluster::start_with(sandbox, 1, &["--work", "work.toml"])
+    };
+    let bills = |it: &Cluster| it.sandbox.json("jobs ls").to_string();
+    let (first, second, third) = (start(), Cluster::start(1), Cluster::start(1));
+    first.sandbox.wait_for_output("table create orders --key id", "");
+    for id in 1..=3 {
+        first.sandbox.expect_exit(0, &format!(r#"table put orders {{"id":{id}}}"#));
+    }
+    wait_until("each row has its job", TIMEOUT, || {
+        (bills(&first).matches(r#""kind":"bill""#).count() == 3).then_some(())
+    });
+    first.sandbox.expect_exit(0, "pipeline pause bills");
+    for (id, from, to) in [(1, &first, &second), (2, &second, &third)] {
+        from.sandbox.expect_exit(0, &format!("table delete orders {id}"));
+        from.sandbox.expect_exit(0, &format!("backup {}", to.sandbox.path("file").display()));
+        to.sandbox.expect_exit(0, "restore file");
+    }
+    let mut third = third;
+    third
+        .sandbox
+        .env
+        .push(("PURLIN_WORK__FILE", first.sandbox.path("work.toml").display().to_string()));
+    crate::backup_postgres::restart(&mut third);
+    third.sandbox.wait_for_output("pipeline resume bills", "");
+    third.sandbox.expect_exit(0, r#"table put orders {"id":22222}"#);
+    let all = wait_until("the new row has its job", TIMEOUT, || {
+        Some(bills(&third)).filter(|it| it.contains(":22222"))
+    });
+    assert_eq!((all.matches("deleted").count(), all.matches(r#""kind":"bill""#).count()), (2, 6));
 }

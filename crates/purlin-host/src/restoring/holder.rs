@@ -84,8 +84,8 @@ impl crate::Host {
         }
         (record.mark_of(&own, Mark::Discarded) > 0).then(|| {
             format!(
-                "{} was forgotten during a restore, and another node has restored its data again, so counters, texts or jobs \
-                 would double: move its data directory aside, and start it with an empty one",
+                "a restore that had begun on this disk of {} has continued on another disk, so counters, texts or jobs would \
+                 double: move the data directory aside, and start the node with an empty one",
                 own.node
             )
         })

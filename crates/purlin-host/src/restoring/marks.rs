@@ -9,7 +9,7 @@ pub enum Mark {
     Used,
     /// That member has an HTTP server, through which an operator can restore the store or accept its loss.
     Restorable,
-    /// When the operator last accepted the loss of the tables. For a disk, how often its node was forgotten.
+    /// When the operator last accepted the loss of the tables, or forgot a member. For a disk, how often its node was forgotten.
     Lost,
     /// Gets the value of [`Mark::Lost`] once the tables exist again.
     Replaced,

@@ -15,10 +15,10 @@ use tokio::{
 };
 
 use super::{
-    Record, Restoring,
+    Mark, Record, Restoring,
     spread::{CALL_WITHIN, EXCHANGE, Unaware},
 };
-use crate::{BoxError, Host};
+use crate::{BoxError, Host, known_members};
 
 pub(crate) const METHOD: &str = "purlin.restore.stop";
 /// Replies with the receiver's record, once it has ended the requests of its command and refuses further ones.
@@ -42,6 +42,10 @@ pub struct Takeover {
     read: u64,
     /// It is chosen at once, so that it is stale if this node freezes and another command runs meanwhile.
     next: u64,
+}
+
+fn member_part(name: &str) -> String {
+    format!("members/{name}")
 }
 
 impl Restoring {
@@ -114,18 +118,36 @@ impl Host {
         expect(takeover.next).await.map(|()| unaware)
     }
 
-    /// Notes in the record that the operator has removed the node `name` for good. Returns whether the record waited for it.
+    /// Lists the members from before this node's start that it has not met since. Its view lacks them, because they are down.
+    #[must_use]
+    pub fn unmet_members(&self) -> Vec<NodeName> {
+        let (Ok(data), Ok(cluster)) = (self.data_dir(), self.cluster()) else { return Vec::new() };
+        let (view, mut names) = (cluster.view(), known_members::names(data));
+        let is_forgotten = |name: &NodeName| {
+            self.restoring().mark(&member_part(name.as_str()), Mark::Lost)
+                >= Some(self.id().incarnation.0 * 1_000)
+        };
+        names.retain(|name| view.get(name).is_none() && !is_forgotten(name));
+        names
+    }
+
+    /// Notes in the record that the operator has removed the node `name` for good. Returns whether a restore would have waited for it.
     ///
     /// # Errors
     /// As [`Host::replace_restore`].
     #[purlin_macros::compiled_once]
     pub async fn forget_in_restore(&self, name: &str) -> Result<bool, String> {
+        let was_unmet = self.unmet_members().iter().any(|it| it.as_str() == name);
+        if was_unmet {
+            let now_ms = self.clock().wall().as_millis().max(self.id().incarnation.0);
+            self.raise_marks(&member_part(name), vec![(Mark::Lost, now_ms * 1_000)]).await;
+        }
         let without_node = || {
             let mut record = self.restoring().0.record.borrow().clone();
             record.forget(name).then_some(record)
         };
         if without_node().is_none() {
-            return Ok(false);
+            return Ok(was_unmet);
         }
         let takeover = self.take_over_restore(|_| false).await?;
         match without_node() {

@@ -6,11 +6,9 @@ use axum::http::StatusCode;
 use bytes::Bytes;
 use purlin::{
     Node,
-    host::restoring::{self, Holder, Record, Unaware},
+    host::restoring::{self, Holder, Record},
 };
-use purlin_cluster::{Member, MemberCallError, State};
 use purlin_core::Advice;
-use purlin_net::rpc::CallError;
 use purlin_replica::{ExportedEntry, ReplicaSet, StateError};
 use purlin_route::{Problem, replica};
 use tokio::time::{Instant, sleep};
@@ -18,6 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     export::wait_for_replicas,
     format::{RestoreReport, name_of},
+    members::{check_majority, is_down},
     state,
 };
 use crate::host::compute;
@@ -74,31 +73,6 @@ pub(super) async fn write(
     match restoring.unfinished().filter(|_| is_replicated) {
         Some(record) => state::record(node, Record { importer: None, ..record }).await.map(drop),
         None => Ok(()),
-    }
-}
-
-pub(super) fn is_down(node: &Node, name: &str) -> bool {
-    let view = node.cluster().view();
-    name.parse().ok().and_then(|it| view.get(&it)).is_none_or(|it| it.state != State::Alive)
-}
-
-/// Checks that more than half of the members have the record, so that each later attempt finds it.
-fn check_majority(node: &Node, unaware: &Unaware) -> Result<(), String> {
-    let view = node.cluster().view();
-    let members = Vec::from_iter(view.members.iter().filter(|it| it.state != State::Left));
-    let is_absent = |member: &&&Member| {
-        let error = unaware.iter().find(|it| it.0 == *member.name()).map(|it| &it.1);
-        // An earlier release has no record.
-        member.state != State::Alive
-            || error.is_some_and(|it| !matches!(it, MemberCallError::Call(CallError::NoMethod(_))))
-    };
-    let absent = Vec::from_iter(members.iter().filter(is_absent).map(|it| it.name().as_str()));
-    match absent.len() * 2 < members.len() {
-        true => Ok(()),
-        false => Err(format!(
-            "CRDTs need more than half of the members, and these do not answer: {}; start them, or remove them with `purlin forget`",
-            absent.join(", ")
-        )),
     }
 }
 

@@ -10,14 +10,14 @@ use purlin::{
 use purlin_core::Fnv1a;
 use purlin_route::Problem;
 
-use super::{crdts::is_down, format::BackupSummary, import::refusal, state};
+use super::{contents::JOBS, format::BackupSummary, import::refusal, members::is_down, state};
 
 /// What a restore writes to the stores of the node that serves it.
 pub(super) struct Embedded<'a> {
     node: &'a Node,
     /// This node, unless the restore has no embedded part.
     me: Option<Holder>,
-    /// Identifies the node that has taken the backup. Its other backups have the same jobs.
+    /// Identifies the node that has taken the backup, whose other backups have the same jobs. 0 without embedded jobs.
     source: u64,
     pub(super) parts: Selection,
 }
@@ -33,7 +33,7 @@ fn kinds(node: &Node, summary: &BackupSummary) -> Vec<&'static str> {
     kinds.extend(
         ((summary.counts.jobs > 0 || summary.job_store.is_some())
             && super::jobs::is_embedded(node))
-        .then_some(super::contents::JOBS),
+        .then_some(JOBS),
     );
     #[cfg(feature = "tables")]
     if let Ok(tables) = node.host().get::<purlin::tables::TablesCapability>()
@@ -59,32 +59,34 @@ impl<'a> Embedded<'a> {
                 false => only.extend(selection.only.iter().filter(|it| matches(kind, it)).cloned()),
             }
         }
+        let has_jobs = only.iter().any(|it| it == JOBS);
         let me = match only.is_empty() {
             true => None,
             false => Some(node.host().as_holder().await.map_err(state::not_recorded)?),
         };
         let parts = Selection { only, skip: selection.skip.clone() };
         let source = Fnv1a::hash(format!("{} {}", summary.cluster, summary.node).as_bytes());
-        Ok(Self { node, me, source, parts })
+        Ok(Self { node, me, source: source * u64::from(has_jobs), parts })
     }
 
-    /// Returns the other disk on which an unfinished or abandoned restore of this data has begun.
-    fn earlier<'r>(&self, record: &'r Record) -> Option<&'r Holder> {
-        let is_other = |it: &&Holder| self.me.as_ref().is_none_or(|me| me != *it);
-        record.embedded.as_ref().filter(is_other).filter(|_| record.embedded_source == self.source)
-    }
-
-    /// Returns whether the embedded parts must begin again, because the disk of an earlier attempt is lost. Refuses if
-    /// another node still has that disk.
-    pub(super) fn check(&self, record: &Record, continues: bool) -> Result<bool, Problem> {
-        let earlier = self
-            .earlier(record)
-            .filter(|_| (continues && record.fills_embedded) || self.me.is_some());
-        let Some(holder @ Holder { node: other, .. }) = earlier else { return Ok(false) };
+    /// Returns the lost disk of an earlier attempt, whose embedded parts must begin again. Refuses if another node still has
+    /// that disk. A restore that does not continue an attempt is concerned only with the same jobs.
+    pub(super) fn check<'r>(
+        &self,
+        record: &'r Record,
+        continues: bool,
+    ) -> Result<Option<&'r Holder>, Problem> {
+        let is_concerned = match continues {
+            true => record.fills_embedded,
+            false => self.source != 0 && record.embedded_source == self.source,
+        };
+        let earlier =
+            record.embedded.as_ref().filter(|it| is_concerned && Some(*it) != self.me.as_ref());
+        let Some(holder @ Holder { node: other, .. }) = earlier else { return Ok(None) };
         let is_lost = other == self.node.id().name.as_str()
             || (record.is_forgotten(holder) && is_down(self.node, other));
         let detail = match (is_lost, &self.me) {
-            (true, Some(_)) => return Ok(true),
+            (true, Some(_)) => return Ok(earlier),
             (true, None) => format!(
                 "the restore has begun in the embedded stores of {other}, which are lost: repeat it through a node with embedded \
                  stores, or run `purlin restore --abandon`"
@@ -100,9 +102,6 @@ impl<'a> Embedded<'a> {
     /// Makes this node the one with the embedded parts, after [`Embedded::check`] has passed.
     pub(super) fn claim(&self, record: &mut Record) {
         let Some(me) = &self.me else { return };
-        if let Some(lost) = self.earlier(record).cloned() {
-            record.discard(&lost);
-        }
         (record.embedded, record.embedded_source) = (Some(me.clone()), self.source);
         record.fills_embedded = true;
     }

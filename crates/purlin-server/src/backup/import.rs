@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use axum::http::StatusCode;
-use purlin::host::{Page, known_members, restoring, selection::Selection};
+use purlin::host::{Page, restoring, selection::Selection};
 use purlin_core::WallTime;
 use purlin_route::Problem;
 
@@ -13,7 +13,7 @@ use super::{
     embedded::Embedded,
     export::{Snapshot, history, partial_node},
     format::{BackupCounts, BackupSummary, Record, RestoreReport, RestoreRequest},
-    loss,
+    loss, members,
     state::{self, RestoreState},
 };
 use crate::{groups, host::NodeAdapter};
@@ -22,8 +22,6 @@ use crate::{groups, host::NodeAdapter};
 const COUNTER_MAX: u64 = 1 << 62;
 /// How long a restore waits for a new cluster to found its history.
 const HISTORY_WITHIN: Duration = Duration::from_secs(8);
-/// How long a repetition waits for the group `main`.
-const MAJORITY_WITHIN: Duration = Duration::from_secs(10);
 
 /// Begins a restore of `selection`. With an `id`, it records the restore or returns the record of an earlier attempt.
 pub(crate) async fn begin(
@@ -42,7 +40,9 @@ pub(crate) async fn begin(
     // Only a restore of everything may replace the record, because that keeps its parts closed.
     let may_replace = id.is_some() && request.overwrite && selection.is_all();
     if let Some(record) = node.host().restoring().unfinished().filter(continues) {
-        check_contact(node).await?;
+        members::check_repetition(node)
+            .await
+            .map_err(|why| state::unfinished(StatusCode::CONFLICT, why))?;
         if record.held.is_some() && !pauses {
             let detail = "this restore has begun with --paused: repeat it with --paused, and then run `purlin restore --resume`";
             return Err(state::unfinished(StatusCode::CONFLICT, detail.to_owned()));
@@ -59,7 +59,8 @@ pub(crate) async fn begin(
     let filled = loss::filled(node, lost.clone(), summary, &selection).await?;
     let mut record = match (node.host().restoring().unfinished(), id) {
         (Some(mut record), Some(id)) if continues(&record) => {
-            if embedded.check(&record, true)? {
+            if let Some(lost_disk) = embedded.check(&record, true)?.cloned() {
+                record.discard(&lost_disk);
                 // The embedded parts begin again, in stores that the first attempt has not checked.
                 let found = Box::pin(find_data(node, request, &embedded.parts, &lost)).await?;
                 record.merged.retain(|it| !embedded.parts.may_have(it));
@@ -122,26 +123,6 @@ pub(crate) async fn begin(
     }
     loss::accept(node, record.clone(), &filled).await?;
     Ok(RestoreReport { state: Some(RestoreState::of(record)), unaware, ..RestoreReport::default() })
-}
-
-/// Refuses a repetition through a node that may have restarted with the record of a restore that has ended since.
-async fn check_contact(node: &purlin::Node) -> Result<(), Problem> {
-    node.host().fetch_marks().await;
-    let known = node.host().data_dir().map(|it| known_members::names(it)).unwrap_or_default();
-    let detail = if !groups::reaches_majority(node, MAJORITY_WITHIN).await {
-        "this node reaches no majority of group main, so the restore may have ended without it: see `purlin status`".to_owned()
-    } else if let Some(other) = known.first()
-        && !groups::has_main(node)
-        && node.cluster().view().members.len() == 1
-    {
-        format!(
-            "this node has reached no other member since its start, so the restore may have ended without it: start one, such \
-             as {other}, or run `purlin restore --abandon` if they are gone"
-        )
-    } else {
-        return Ok(());
-    };
-    Err(state::unfinished(StatusCode::CONFLICT, detail))
 }
 
 /// Returns the entries of [`restoring::Record::restored_at`] for a restore that begins at `now_us`.

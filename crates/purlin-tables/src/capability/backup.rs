@@ -205,8 +205,10 @@ impl Export {
 
     /// Returns `None` after the last piece of the last tail.
     async fn next_tail(&mut self, tables: &Tables) -> Result<Option<TailPiece>, TableError> {
-        if self.tail.is_none() {
-            self.tail = self.schemas.iter().find_map(|it| TailExport::requested(tables, it));
+        for schema in &self.schemas {
+            if self.tail.is_none() {
+                self.tail = Box::pin(TailExport::requested(tables, &self.group, schema)).await?;
+            }
         }
         let Some(tail) = &mut self.tail else { return Ok(None) };
         let (piece, is_last) = Box::pin(tail.next(&self.group, (self.begun, self.copied))).await?;

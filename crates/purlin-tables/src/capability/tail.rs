@@ -54,14 +54,19 @@ pub(super) struct TailPiece {
     begun: u64,
     after: u64,
     through: u64,
-    changes: Vec<(u64, ChangeKind, String)>,
+    changes: Vec<Saved>,
 }
+
+/// A change with its revision, and its row or key. That is empty if an earlier restore could not keep it.
+type Saved = (u64, ChangeKind, String);
 
 /// The export of one tail.
 pub(super) struct TailExport {
     schema: Schema,
     after: u64,
     copied: u64,
+    /// The tail of the restore that has created the table, if a reader has not passed it. It replaces that restore's writes.
+    earlier: Option<Tail>,
 }
 
 impl Tables {
@@ -69,18 +74,49 @@ impl Tables {
     /// own crates.
     #[doc(hidden)]
     pub fn back_up_tail(&self, table: &str, revision: u64) {
-        let mut tails = self.inner.tails.lock();
-        let after = tails.entry(table.to_owned()).or_insert(revision);
-        *after = revision.min(*after);
+        self.inner.tails.lock().entry(table.to_owned()).or_default().insert(revision);
     }
 }
 
 impl TailExport {
     /// Takes the request for the tail of a table, if there is one.
-    pub(super) fn requested(tables: &Tables, schema: &Schema) -> Option<Self> {
-        let after = tables.inner.tails.lock().remove(&schema.name)?;
-        // The changes of an earlier table with this name are gone.
-        (after >= schema.created).then(|| Self { schema: schema.clone(), after, copied: after })
+    pub(super) async fn requested(
+        tables: &Tables,
+        group: &Arc<Group>,
+        schema: &Schema,
+    ) -> Result<Option<Self>, TableError> {
+        let readers = tables.inner.tails.lock().remove(&schema.name).unwrap_or_default();
+        let Some(mut after) = readers.first().copied() else { return Ok(None) };
+        let mut earlier = None;
+        if after < schema.created {
+            let tail = Table::<Json>::new(Arc::clone(group), schema.clone()).tail().await?;
+            // A reader that began after that restore needs its writes.
+            let is_common =
+                |it: &Tail| readers.iter().all(|at| *at <= it.through || *at >= it.rewritten);
+            // Otherwise the changes of the earlier table with this name are gone.
+            let Some(tail) = tail.filter(|it| after <= it.through && is_common(it)) else {
+                return Ok(None);
+            };
+            (after, earlier) = (after.max(tail.after), Some(tail));
+        }
+        Ok(Some(Self { schema: schema.clone(), after, copied: after, earlier }))
+    }
+
+    /// Reads the next changes of the earlier tail. After its last, the export continues with the table's own.
+    async fn next_earlier(&mut self, table: &Table<Json>) -> Result<Vec<Saved>, TableError> {
+        let Some(tail) = self.earlier.as_ref().filter(|_| self.copied < self.schema.created) else {
+            return Ok(Vec::new());
+        };
+        let saved = |change| match change {
+            Ok(Change::<Json> { revision, kind, key, row }) => {
+                (revision, kind, row.unwrap_or(key).to_string())
+            }
+            Err(revision) => (revision, ChangeKind::Put, String::new()),
+        };
+        let changes =
+            Vec::from_iter(table.tail_changes(tail, self.copied).await?.into_iter().map(saved));
+        self.copied = changes.last().map_or(self.schema.created, |it| it.0);
+        Ok(changes)
     }
 
     /// Returns the next piece, and whether it is the last.
@@ -89,9 +125,11 @@ impl TailExport {
         group: &Arc<Group>,
         (begun, through): (u64, u64),
     ) -> Result<(TailPiece, bool), TableError> {
-        let (mut changes, table) = (Vec::new(), Some(self.schema.id));
+        let table = Table::<Json>::new(Arc::clone(group), self.schema.clone());
+        let mut changes = self.next_earlier(&table).await?;
+        let rewritten = self.earlier.as_ref().map_or(0, |it| it.rewritten);
         while changes.is_empty() && self.copied < through {
-            let request = Changes { table, after: self.copied, through };
+            let request = Changes { table: Some(self.schema.id), after: self.copied, through };
             match group.changes(request, Freshness::Monotonic).await {
                 Ok(page) => {
                     self.copied = page.position;
@@ -99,12 +137,13 @@ impl TailExport {
                         let (header, json) = Header::split(stored);
                         (header.revision, *kind, String::from_utf8_lossy(json).into_owned())
                     }));
+                    changes.retain(|it| it.0 > rewritten || it.1 == ChangeKind::Expired);
                 }
                 Err(TableError::Gap(refused)) => {
-                    let table = Table::<Json>::new(Arc::clone(group), self.schema.clone());
                     let (start, has_dropped) = table.start_after(refused).await?;
                     self.copied = start.min(through);
-                    self.after = if has_dropped { self.copied } else { self.after };
+                    self.after =
+                        if has_dropped && start > rewritten { self.copied } else { self.after };
                 }
                 Err(error) => return Err(error),
             }
@@ -132,8 +171,11 @@ impl TailPiece {
             let tail = Tail { id: name, after, through, rewritten: table.info().await?.revision };
             return restored.put(&Json::from_value(&tail)?).ttl(KEPT_FOR).await.map(drop);
         }
-        let row = |(revision, kind, json): &(u64, ChangeKind, String)| {
-            let json = (json.len() <= JSON_BYTES_MAX).then(|| Json::parse(json)).transpose()?;
+        let row = |(revision, kind, json): &Saved| {
+            let json = (1..=JSON_BYTES_MAX)
+                .contains(&json.len())
+                .then(|| Json::parse(json))
+                .transpose()?;
             let id = table.tail_id(*revision);
             Json::from_value(&TailChange { id, revision: *revision, kind: *kind, json })
         };
@@ -168,7 +210,8 @@ impl Table<Json> {
         tail: &Tail,
         revision: u64,
     ) -> Result<Vec<Result<Change<Json>, u64>>, TableError> {
-        let query = self.beside(RESTORED, "id").await?.query().limit(CHANGES_MAX);
+        let Some(restored) = self.find_beside(RESTORED).await? else { return Ok(Vec::new()) };
+        let query = restored.query().limit(CHANGES_MAX);
         let query = query.gt("id", &self.tail_id(revision)).le("id", &self.tail_id(tail.through));
         let mut changes = Vec::new();
         for entry in query.page().await?.rows {

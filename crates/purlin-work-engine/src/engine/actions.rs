@@ -10,7 +10,7 @@ use crate::{
 
 impl Job {
     /// Returns whether this is a workflow that has started and ended.
-    fn is_ended_workflow(&self) -> bool {
+    pub(super) fn is_ended_workflow(&self) -> bool {
         self.workflow && self.token() != 0 && self.state.is_ended()
     }
 

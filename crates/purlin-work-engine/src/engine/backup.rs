@@ -168,12 +168,11 @@ impl Command {
         decoded.encoded()
     }
 
-    /// Whether the backup page `page` has a workflow that can still take signals.
+    /// Whether the backup page `page` has a workflow.
     #[doc(hidden)]
     #[must_use]
-    pub fn has_unfinished_workflow(page: &[u8]) -> bool {
-        let is_one = |SavedJob { job, .. }: &SavedJob| job.workflow && !job.state.is_ended();
-        decode(page).is_ok_and(|it| it.jobs.iter().any(is_one))
+    pub fn has_workflow(page: &[u8]) -> bool {
+        decode(page).is_ok_and(|it| it.jobs.iter().any(|saved| saved.job.workflow))
     }
 
     /// Lists each job of the backup page `page` with each job that it awaits.
@@ -200,6 +199,19 @@ impl Command {
         let Header { now, last_token, .. } = decode(page).ok().filter(|it| it.is_first)?.header;
         let elapsed_us = now_ms.saturating_sub(now.wall_ms).saturating_mul(1_000);
         Some(Self::raise_tokens(last_token.saturating_add(TOKEN_MARGIN).saturating_add(elapsed_us)))
+    }
+}
+
+impl Job {
+    /// Whether `own` is an unfinished workflow that lacks signals or steps of this copy. It would wait for those signals for good.
+    fn is_ahead_of(&self, own: &Self) -> bool {
+        let numbers =
+            |job: &Self| job.flow.as_ref().map_or((0, 0), |it| (it.generation, it.last_signal));
+        let ((generation, signal), (own_generation, own_signal)) = (numbers(self), numbers(own));
+        let has_more = self.is_ended_workflow()
+            || signal > own_signal
+            || self.journal().len() > own.journal().len();
+        own.workflow && !own.state.is_ended() && (generation, has_more) > (own_generation, false)
     }
 }
 
@@ -343,7 +355,9 @@ impl Engine {
                 )));
             }
         }
-        page.jobs.retain(|saved| !self.jobs.contains_key(&saved.job.id));
+        let replaces =
+            |saved: &Job, own| self.header.restored_at.is_some() && saved.is_ahead_of(own);
+        page.jobs.retain(|it| self.job(it.job.id).ok().is_none_or(|own| replaces(&it.job, own)));
         page.cron.retain(|entry| self.find_cron(&entry.spec.name).is_err());
         page.outboxes.retain(|new| self.outboxes.iter().all(|own| own.source != new.source));
         page.cron.iter().try_for_each(|entry| check_spec(&entry.spec))?;
@@ -358,6 +372,11 @@ impl Engine {
     }
 
     fn load_job(&mut self, SavedJob { kind, queue, mut job, awaited }: SavedJob) {
+        if self.jobs.contains_key(&job.id)
+            && let Ok(earlier) = self.take(job.id)
+        {
+            self.stop_waiting(&earlier);
+        }
         (job.kind, job.queue) = (self.intern_kind(&kind), self.intern_queue(&queue));
         if job.workflow && !job.state.is_ended() && self.header.restored_at.is_some() {
             job.flow_mut().loaded_at = self.header.restored_at;

@@ -181,6 +181,29 @@ fn a_workflow_that_a_restore_brings_back_takes_only_the_signals_that_it_lacks_ag
 }
 
 #[test]
+fn a_restore_replaces_only_the_workflows_that_lack_a_part_of_the_backup() {
+    let (mut original, mut copy) = (Driver::new(), Driver::new());
+    let [signalled, ended, behind] = [(); 3].map(|()| original.start(order()));
+    let restore = |from: &Driver, to: &mut Driver| {
+        to.ok(Command::LoadRequests { replies: Vec::new() });
+        for page in backup(&from.engine) {
+            to.ok(page);
+        }
+    };
+    original.finish(signalled, await_approval());
+    restore(&original, &mut copy);
+    copy.ok(signal(behind, "own"));
+    assert_eq!(copy.claim("n1").len(), 2);
+    original.ok(signal(signalled, "approved"));
+    original.finish(ended, complete());
+
+    restore(&original, &mut copy);
+    let states = [signalled, ended, behind].map(|id| copy.job(id).state);
+    assert_eq!(states, [JobState::Available, JobState::Completed, JobState::Running]);
+    assert_eq!([signalled, behind].map(|id| copy.detail(id).signals.len()), [1, 1]);
+}
+
+#[test]
 fn a_retry_keeps_the_journal_only_of_a_parked_workflow() {
     for (ending, steps) in [(Ending::Park { reason: "refund failed".into() }, 1), (discard(), 0)] {
         let mut d = Driver::new();
