@@ -87,6 +87,12 @@ pub(super) fn lines(headline: &str, backup: &Backup) -> Vec<String> {
             lines.push(format!("{kind} not included: {}", names.join(", ")));
         }
     }
+    if !summary.absent.is_empty() {
+        let absent = names(summary.absent.iter());
+        lines.push(format!(
+            "WARNING: {absent} did not answer, so CRDTs and flags may lack their later writes"
+        ));
+    }
     let limits = super::omitted::limits(backup);
     lines.extend((!limits.is_all()).then(|| format!("the backup was limited to {limits}")));
     lines.extend(

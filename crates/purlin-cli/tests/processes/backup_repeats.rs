@@ -311,8 +311,11 @@ fn a_restarted_minority_without_raft_restores_no_set_until_the_others_run_or_are
     (1..=2).for_each(|node| cluster.start_node(node));
     wait_for_refusal(&cluster, &restore, "needs all members, and these do not answer: n3, n4");
     cluster.sandbox.expect_exit(0, &at(&cluster, 1, "restore --abandon"));
-    wait_for_refusal(&cluster, &restore, "more than half");
-    cluster.start_node(3);
+    assert!(cluster.sandbox.expect_exit(1, &restore).contains("more than half"));
+    assert!(
+        cluster.sandbox.expect_exit(0, &at(&cluster, 1, "backup file")).contains("n3, n4 did not")
+    );
+    assert!(cluster.sandbox.path("file.earlier-majority").exists());
     cluster.sandbox.expect_exit(0, &at(&cluster, 1, "forget n4"));
     cluster.sandbox.wait_for_output(&restore, "1 CRDT");
 }
@@ -330,7 +333,7 @@ fn a_new_restore_does_not_discard_the_disk_of_an_abandoned_one() {
 }
 
 #[test]
-fn the_unread_changes_of_a_table_outlast_two_restores() {
+fn the_unread_changes_of_a_table_outlast_two_restores_and_an_overwrite() {
     let start = || {
         let sandbox = Sandbox::new();
         let work = "pipelines.bills = {source = {table = 'orders'}, sink = {job = 'bill'}}";
@@ -364,4 +367,19 @@ fn the_unread_changes_of_a_table_outlast_two_restores() {
         Some(bills(&third)).filter(|it| it.contains(":22222"))
     });
     assert_eq!((all.matches("deleted").count(), all.matches(r#""kind":"bill""#).count()), (2, 6));
+
+    for line in [
+        "pipeline pause bills",
+        r#"table put orders {"id":33333}"#,
+        "restore file --overwrite",
+        "pipeline resume bills",
+        r#"table put orders {"id":44444}"#,
+    ] {
+        third.sandbox.expect_exit(0, line);
+    }
+    let all = wait_until("the last row has its job", TIMEOUT, || {
+        Some(bills(&third)).filter(|it| it.contains(":44444"))
+    });
+    // The row 3 has not changed.
+    assert_eq!((all.contains(":33333"), all.matches(r#""kind":"bill""#).count()), (true, 8));
 }

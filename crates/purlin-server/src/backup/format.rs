@@ -67,6 +67,9 @@ pub struct BackupSummary {
     /// The patterns of `skip` that the backup was taken with.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skip: Vec<String>,
+    /// The members that did not answer, if they were at least half of all. Their later writes to CRDTs and flags are missing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub absent: Vec<String>,
     /// The parts that a partial backup lacks, each with the reason. The first frame does not have them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub missing: BTreeMap<String, String>,

@@ -173,6 +173,14 @@ async fn prepare(
         let reason = format!("lacks the feature {name}, which the backup needs");
         return Err(partial_node(host.node(), &reason));
     }
+    // The absent members may have data that this node lacks.
+    if (summary.counts.crdts > 0 && selection.has(contents::CRDTS))
+        || (summary.counts.flag_records > 0 && selection.has(contents::FLAGS))
+    {
+        host.node().host().fetch_marks().await;
+        members::check_majority(host.node(), &Vec::new())
+            .map_err(|why| refusal("no_majority", why))?;
+    }
     let Found { merged, has_crdts } = find_data(host.node(), request, selection, lost).await?;
     #[cfg(feature = "programs")]
     if summary.counts.programs > 0 && host.node().programs().hosts().is_empty() {

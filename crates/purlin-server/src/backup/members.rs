@@ -1,4 +1,4 @@
-//! Checks that a restore reaches the members that may know of another attempt, or may have its data.
+//! Checks that a backup or a restore reaches the members that may have newer data, or know of another attempt.
 
 use std::time::Duration;
 
@@ -38,14 +38,17 @@ fn advice(absent: &[NodeName]) -> String {
     )
 }
 
+/// Returns the absent members, if they are at least half of all.
+pub(super) fn absent_half(node: &Node, unaware: &Unaware) -> Option<Vec<NodeName>> {
+    let (count, absent) = absent(node, unaware);
+    (absent.len() * 2 >= count).then_some(absent)
+}
+
 /// Checks that more than half of the members have the record, so that each later import of CRDTs finds it.
 pub(super) fn check_majority(node: &Node, unaware: &Unaware) -> Result<(), String> {
-    match absent(node, unaware) {
-        (count, absent) if absent.len() * 2 < count => Ok(()),
-        (_, absent) => {
-            Err(format!("CRDTs need more than half of the members, and {}", advice(&absent)))
-        }
-    }
+    absent_half(node, unaware).map_or(Ok(()), |absent| {
+        Err(format!("CRDTs and flags need more than half of the members, and {}", advice(&absent)))
+    })
 }
 
 /// Refuses a repetition if the restore may have ended without this node. Without Raft, a majority of the members does

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::stream;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use purlin_core::postcard;
 use purlin_host::{
     BackupError, BackupPart, BoxFuture, Host, Page, Pages,
@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     parts::{self, part_of},
-    tail::{TailExport, TailPiece},
+    tail::{RESTORED, TailExport, TailPiece},
 };
 use crate::{
     ChangeKind, Consistency, Definition, Json, StoreError, Table, TableError, Tables,
@@ -38,6 +38,8 @@ pub(super) const FORMAT: u32 = 1;
 pub(super) const REVISION_GAP: u64 = 1 << 36;
 /// A transaction of a restore ends with the row that reaches this size.
 const RESTORE_BYTES: usize = 256 << 10;
+/// The rows that a restore compares with a table at once.
+const LOOKUPS_MAX: usize = 64;
 /// An outbox is read whole, and exported in pages of this size.
 const OUTBOX_PAGE_BYTES: usize = 1 << 20;
 /// How long a restore waits for each table's indexes. Longer builds continue in the background.
@@ -129,7 +131,8 @@ impl Export {
         selection: &Selection,
     ) -> Result<(Self, Vec<Piece>), TableError> {
         let (mut schemas, revision) = group.schemas(&Question::List, Freshness::LATEST).await?;
-        schemas.retain(|it| !it.holds_types());
+        // The pieces of types and tails replace these two tables.
+        schemas.retain(|it| !it.holds_types() && !it.is_beside(RESTORED));
         let schemas = selected(&schemas, selection);
         let definitions: Vec<_> = schemas.iter().map(|it| it.definition(false)).collect();
         let first = (!schemas.is_empty()).then_some(Piece::Tables(revision, definitions));
@@ -346,7 +349,7 @@ async fn restore(tables: &Tables, group: &str, piece: Piece) -> Result<(), Table
             let is_merged = tables.restoring().is_merged("tables");
             Box::pin(super::markers::outdate_checkpoints(&defined, is_merged)).await?;
         }
-        Piece::Rows(rows) => {
+        Piece::Rows(mut rows) => {
             let mut opened = BTreeMap::new();
             for saved in &rows {
                 if !opened.contains_key(&saved.table) {
@@ -355,6 +358,9 @@ async fn restore(tables: &Tables, group: &str, piece: Piece) -> Result<(), Table
                         tables.find(&saved.table, Consistency::Leased).await?,
                     );
                 }
+            }
+            if tables.restoring().is_merged("tables") {
+                rows = Box::pin(without_unchanged(&opened, rows)).await?;
             }
             let mut bytes = 0;
             let is_full = |saved: &Saved| {
@@ -385,6 +391,31 @@ async fn restore(tables: &Tables, group: &str, piece: Piece) -> Result<(), Table
         }
     }
     Ok(())
+}
+
+/// Omits the rows that their tables already have. Watches and pipelines would take their writes for changes.
+async fn without_unchanged(
+    tables: &BTreeMap<String, Table<Json>>,
+    rows: Vec<Saved>,
+) -> Result<Vec<Saved>, TableError> {
+    // A backup without a cut can have deletions, and several states of one row.
+    if rows.iter().any(|it| it.version == 0) {
+        return Ok(rows);
+    }
+    let compare = async |saved: &Saved| {
+        let (table, json) = (&tables[&saved.table], Json::parse(&*saved.restored())?);
+        let key = table.key_of(&json)?;
+        let is_same = saved.ttl_ms.is_none()
+            && table.entry(&key).await?.is_some_and(|own| {
+                (own.row.as_str(), own.version, own.ttl) == (json.as_str(), saved.version, None)
+            });
+        Ok::<_, TableError>(((saved.table.clone(), key.to_string()), is_same))
+    };
+    let lookups = Vec::from_iter(rows.iter().map(compare));
+    let compared: Vec<_> = stream::iter(lookups).buffered(LOOKUPS_MAX).try_collect().await?;
+    let changed = BTreeSet::from_iter(compared.iter().filter(|it| !it.1).map(|it| &it.0));
+    let kept = rows.into_iter().zip(&compared).filter(|(_, (key, _))| changed.contains(key));
+    Ok(kept.map(|(saved, _)| saved).collect())
 }
 
 async fn write_rows(

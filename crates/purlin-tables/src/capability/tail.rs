@@ -16,7 +16,7 @@ use crate::{
     store::{Freshness, Group},
 };
 
-const RESTORED: &str = "_restored";
+pub(super) const RESTORED: &str = "_restored";
 /// How long a restored tail is kept. Its changes are kept twice as long, so that none expires before it.
 const KEPT_FOR: Duration = Duration::from_hours(30 * 24);
 /// The changes in one transaction of a restore, and in one read.
@@ -158,11 +158,13 @@ impl TailPiece {
     pub(super) async fn restore(self, tables: &Tables) -> Result<(), TableError> {
         let Self { table: name, begun, after, through, changes } = self;
         let table = tables.table(&name).await?;
+        let (restore, is_merged) =
+            (tables.restoring().unfinished(), tables.restoring().is_merged("tables"));
         // In a table that was in use before this restore, the restore's writes are real changes.
-        let is_new = table.schema.created > begun.max(REVISION_GAP);
+        let is_new = table.schema.created > begun.max(REVISION_GAP)
+            && !restore.as_ref().is_some_and(|it| is_merged && table.schema.created < it.began_at);
         // A repeated restore has written the rows again. If the table was closed to clients, the tail must cover those writes.
-        let restoring = tables.restoring();
-        let is_closed = restoring.unfinished().is_some() && !restoring.is_merged("tables");
+        let is_closed = restore.is_some() && !is_merged;
         if !is_new || (!is_closed && table.tail().await?.is_some()) {
             return Ok(());
         }
