@@ -77,12 +77,14 @@ pub struct Record {
     pub node_addr: Option<SocketAddr>,
     /// The node that may have restored CRDTs which the other members lack. It outlasts the restore.
     pub importer: Option<Holder>,
-    /// The node whose embedded stores the restore fills. It outlasts a restore that is abandoned.
+    /// The node whose embedded stores the restore fills.
     pub embedded: Option<Holder>,
-    /// Identifies the node whose jobs [`Record::embedded`] has, or is 0.
+    /// Identifies the node that had the jobs of [`Record::embedded`], or is 0.
     pub embedded_source: u64,
-    /// Whether [`Record::embedded`] belongs to this restore.
-    pub fills_embedded: bool,
+    /// The node with the embedded jobs of an earlier restore that was not completed.
+    pub abandoned: Option<Holder>,
+    /// The [`Record::embedded_source`] of that restore.
+    pub abandoned_source: u64,
     /// When the restore began, as a Unix time in microseconds.
     pub began_at: u64,
     /// When each kind of part was last restored, as a Unix time in microseconds. It outlasts the restore, because
@@ -98,7 +100,6 @@ impl Record {
         let mut text = format!("{FORMAT}\nversion {}\npages {}\n", self.version, self.pages_done);
         writeln!(text, "began {}", self.began_at).expect("a string accepts any write");
         text += if self.is_paused { "paused yes\n" } else { "" };
-        text += if self.fills_embedded { "fills yes\n" } else { "" };
         let single = [("id", &self.id), ("description", &self.description)];
         text += if self.held.is_some() { "holds yes\n" } else { "" };
         let held = self.held.clone().unwrap_or_default();
@@ -112,17 +113,16 @@ impl Record {
         ];
         let listed = lists.into_iter().flat_map(|(name, all)| all.iter().map(move |it| (name, it)));
         let addr = self.node_addr.map(|it| it.to_string());
-        let [importer, embedded] =
-            [&self.importer, &self.embedded].map(|it| it.as_ref().map(Holder::to_string));
-        let source = embedded.is_some().then(|| self.embedded_source.to_string());
+        let with_source =
+            |holder: &Option<Holder>, source| Some(format!("{source} {}", holder.as_ref()?));
         let nodes = [
-            ("node", &self.node),
-            ("addr", &addr),
-            ("importer", &importer),
-            ("embedded", &embedded),
-            ("embedded_source", &source),
+            ("node", self.node.clone()),
+            ("addr", addr),
+            ("importer", self.importer.as_ref().map(Holder::to_string)),
+            ("embedded", with_source(&self.embedded, self.embedded_source)),
+            ("abandoned", with_source(&self.abandoned, self.abandoned_source)),
         ];
-        let nodes = nodes.into_iter().filter_map(|(name, node)| Some((name, node.as_ref()?)));
+        let nodes = nodes.iter().filter_map(|(name, node)| Some((*name, node.as_ref()?)));
         for (name, value) in single.into_iter().chain(listed).chain(nodes) {
             let value = value.replace(char::is_control, " ");
             writeln!(text, "{name} {value}").expect("a string accepts any write");
@@ -140,6 +140,10 @@ impl Record {
     pub fn decode(text: &str) -> Option<Self> {
         let (mut lines, mut record) = (text.lines(), Self::default());
         lines.next().filter(|format| *format == FORMAT)?;
+        let with_source = |value: &str| {
+            let (source, holder) = value.split_once(' ')?;
+            Some((source.parse().ok()?, Some(Holder::decode(holder)?)))
+        };
         for line in lines {
             let (name, value) = line.split_once(' ')?;
             match name {
@@ -147,7 +151,6 @@ impl Record {
                 "pages" => record.pages_done = value.parse().ok()?,
                 "began" => record.began_at = value.parse().ok()?,
                 "paused" => record.is_paused = true,
-                "fills" => record.fills_embedded = true,
                 "id" => value.clone_into(&mut record.id),
                 "description" => value.clone_into(&mut record.description),
                 "holds" => record.held = Some(Selection::default()),
@@ -160,8 +163,8 @@ impl Record {
                 "node" => record.node = Some(value.to_owned()),
                 "addr" => record.node_addr = Some(value.parse().ok()?),
                 "importer" => record.importer = Some(Holder::decode(value)?),
-                "embedded" => record.embedded = Some(Holder::decode(value)?),
-                "embedded_source" => record.embedded_source = value.parse().ok()?,
+                "embedded" => (record.embedded_source, record.embedded) = with_source(value)?,
+                "abandoned" => (record.abandoned_source, record.abandoned) = with_source(value)?,
                 "restored" | "mark" => {
                     let (key, number) = value.split_once(' ')?;
                     let all =
@@ -172,6 +175,23 @@ impl Record {
             }
         }
         Some(record)
+    }
+
+    /// Returns the record that follows the end of this restore.
+    #[must_use]
+    pub fn ended(&self) -> Self {
+        let (abandoned, abandoned_source) = match self.embedded_source {
+            0 => (self.abandoned.clone(), self.abandoned_source),
+            source => (self.embedded.clone(), source),
+        };
+        let (importer, marks) = (self.importer.clone(), self.marks.clone());
+        Self { importer, abandoned, abandoned_source, marks, ..Self::default() }
+    }
+
+    /// Notes that the embedded parts are complete. Another node may then restore the same jobs.
+    pub fn complete_embedded(&mut self) {
+        self.abandoned.take_if(|_| self.abandoned_source == self.embedded_source);
+        (self.embedded, self.embedded_source) = (None, 0);
     }
 
     /// Whether the background work of `part` must wait.
@@ -235,9 +255,7 @@ impl Restoring {
     /// Returns the record that follows the end of a restore.
     #[must_use]
     pub fn ended(&self) -> Record {
-        let Record { importer, embedded, embedded_source, marks, .. } =
-            self.0.record.borrow().clone();
-        Record { importer, embedded, embedded_source, marks, ..Record::default() }
+        self.0.record.borrow().ended()
     }
 
     /// Returns the version of the record, also after the restore has ended.
@@ -313,7 +331,8 @@ mod tests {
             importer: Some(Holder { node: "n2".to_owned(), disk: 6 }),
             embedded: Some(Holder { node: "n1".to_owned(), disk: 7 }),
             embedded_source: 8,
-            fills_embedded: true,
+            abandoned: Some(Holder { node: "n3".to_owned(), disk: 1 }),
+            abandoned_source: 2,
             began_at: 4,
             restored_at: [("jobs".to_owned(), 9)].into(),
             marks: [("jobs/used".to_owned(), 2)].into(),
@@ -322,9 +341,9 @@ mod tests {
 
     #[test]
     fn the_encoding_of_the_record_is_fixed() {
-        let text = "1\nversion 5\npages 3\nbegan 4\nfills yes\nholds yes\nid 7f\ndescription the backup of a\nonly events\n\
+        let text = "1\nversion 5\npages 3\nbegan 4\nholds yes\nid 7f\ndescription the backup of a\nonly events\n\
                     only tables/a\nskip events/b\nselected events\nmerged keys\nheld jobs\nnode n1\naddr 10.0.0.1:7400\nimporter n2 6\n\
-                    embedded n1 7\nembedded_source 8\nrestored jobs 9\nmark jobs/used 2\n";
+                    embedded 8 n1 7\nabandoned 2 n3 1\nrestored jobs 9\nmark jobs/used 2\n";
         assert_eq!((record().encode().as_str(), Record::decode(text)), (text, Some(record())));
     }
 

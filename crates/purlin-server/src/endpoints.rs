@@ -85,7 +85,7 @@ endpoints! {
         body: Json<RestoreRequest>,
         response: 200 Json<RestoreReport> = "This node is ready for the records",
         errors: [&[
-            (409, "`not_empty`, `partial_node`, `raft_off`, `no_program_host`, `stale_jobs`, `store_lost` or `restore_unfinished`"),
+            (409, "`not_empty`, `partial_node`, `raft_off`, `no_majority`, `no_program_host`, `stale_jobs`, `store_lost` or `restore_unfinished`"),
             (422, "The request is invalid"),
             (503, "The group `main` has no majority, or has a member of an older release"),
             (504, "The outcome is unknown"),

@@ -160,11 +160,12 @@ impl Trigger {
 /// from before its start, and those that the store drops while the node is cut off or behind.
 pub fn publish_endings(work: &Work, pubsub: &PubSub, is_shared: bool) -> BoxFuture<'static, ()> {
     let (work, pubsub) = (work.clone(), pubsub.clone());
-    let since_ms = work.clock().wall().as_millis();
+    let mut since_ms = work.clock().wall().as_millis();
     Box::pin(async move {
         let (mut after, mut published_ms) = (0, 0);
         loop {
-            let Ok((cursor, endings)) = next_endings(&work, after, since_ms, published_ms).await
+            let Ok((cursor, endings)) =
+                next_endings(&work, after, &mut since_ms, published_ms).await
             else {
                 sleep(RETRY_DELAY).await;
                 continue;
@@ -192,7 +193,7 @@ pub fn publish_endings(work: &Work, pubsub: &PubSub, is_shared: bool) -> BoxFutu
 async fn next_endings(
     work: &Work,
     after: u64,
-    mut since_ms: u64,
+    since_ms: &mut u64,
     published_ms: u64,
 ) -> Result<(u64, Vec<(JobEvent, Option<JobView>)>), WorkError> {
     let query = Query::Events { after: Some(after), limit: BATCH_MAX.into() };
@@ -209,13 +210,13 @@ async fn next_endings(
         ));
     } else if page.gap && after > 0 {
         tracing::warn!(
-            "this node fell behind or a group was recovered: some endings of jobs may not be published"
+            "this node fell behind or its store was recovered or restored: some endings of jobs may not be published"
         );
-        // After a recovery, events that this node has published can return with new numbers.
-        since_ms = since_ms.max(published_ms + 1);
+        // After a recovery or a restore, events that this node has published return with new numbers, also on later pages.
+        *since_ms = (*since_ms).max(published_ms + 1);
     }
     let cursor = page.events.last().map_or(page.latest, |event| event.number);
-    let events = page.events.into_iter().filter(|it| it.state.is_ended() && it.at >= since_ms);
+    let events = page.events.into_iter().filter(|it| it.state.is_ended() && it.at >= *since_ms);
     let mut endings: Vec<_> = events.map(|event| (event, None)).collect();
     // Each node must derive the same idempotency key, also if it has not learned of a recovery yet.
     endings.iter_mut().for_each(|(event, _)| event.number -= page.offset);

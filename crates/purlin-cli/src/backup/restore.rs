@@ -273,7 +273,7 @@ impl Plan {
         }
         let backup = rest.as_ref().unwrap_or(&self.backup);
         if args.overwrite && backup.contents.0.contains_key(PIPELINES) {
-            output.note("the pipelines return to their positions at the backup: a table sink writes the later messages again, also over rows that were changed since, and a table source delivers the rows that this restore changes");
+            output.note("the pipelines return to their positions at the backup: a table sink writes the later messages again, also over rows that were changed since; a table source delivers those writes, and the rows that this restore changes");
         }
         let progress = progress_bar("{spinner} restoring  {bar:30} {percent}%  {elapsed}", output);
         progress.set_length(

@@ -234,8 +234,8 @@ async fn save(
 /// Returns the file's name, and the new name of the earlier file if that was kept.
 ///
 /// The earlier file may be the last that has the data. So a partial backup does not replace it, and neither does the
-/// backup of another cluster or database, which may be an empty replacement, of other parts, of a minority of the
-/// members, or without its passphrase.
+/// backup of another cluster or database, which may be an empty replacement, of another disk, of other parts, or
+/// without its passphrase.
 fn commit(
     file: PartialFile,
     path: &Path,
@@ -248,18 +248,18 @@ fn commit(
     let read = |passphrase| Input::open(&path, passphrase, drop).ok()?.summary();
     let earlier = read(None).or_else(|| read(Some(passphrase?)));
     let is_encrypted = earlier.is_none() && file::is_encrypted(&path);
-    let kept = earlier
-        .and_then(|it| {
-            let had_majority = it.absent.is_empty() && !summary.absent.is_empty();
-            other_history(&it, summary)
-                .or_else(|| other_parts(&it, summary))
-                .or_else(|| had_majority.then(|| "majority".to_owned()))
-        })
+    let name = |end: String| path.with_added_extension(format!("earlier-{end}"));
+    let kept = (earlier.as_ref())
+        .and_then(|it| other_history(it, summary).or_else(|| other_parts(it, summary)))
         .or_else(|| is_encrypted.then(|| "encrypted".to_owned()))
         .and_then(|history| {
-            let later = (2..u32::MAX).map(|number| format!("-{number}"));
-            let name = |end| path.with_added_extension(format!("earlier-{history}{end}"));
-            [String::new()].into_iter().chain(later).map(name).find(|it| !it.exists())
+            let later = (2..u32::MAX).map(|number| format!("{history}-{number}"));
+            [history.clone()].into_iter().chain(later).map(name).find(|it| !it.exists())
+        })
+        // One file for each disk suffices, so backups that alternate between nodes need bounded space.
+        .or_else(|| {
+            let disk = earlier?.disk.filter(|it| Some(it) != summary.disk.as_ref())?;
+            Some(name(format!("disk-{}", disk.replace(|it: char| !it.is_ascii_hexdigit(), ""))))
         });
     if let Some(kept) = &kept {
         // The link leaves no moment without the file, but not all file systems have links.
@@ -305,7 +305,7 @@ fn print(
         report::document(json!({ "file": path, "bytes": bytes, "encrypted": encrypted }), backup);
     if let Some(earlier) = earlier.map(|it| it.display().to_string()) {
         output.note(&format!(
-            "{path} was a backup of another cluster or database, or had other parts, more members or another passphrase, so it is kept as {earlier}"
+            "{path} was a backup of another cluster, database or disk, or had other parts or another passphrase, so it is kept as {earlier}"
         ));
         document["earlier"] = json!(earlier);
     }

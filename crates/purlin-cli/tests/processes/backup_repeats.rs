@@ -180,6 +180,20 @@ fn a_forgotten_node_does_not_start_with_data_that_another_has_restored_again() {
 }
 
 #[test]
+fn the_backup_of_another_disk_keeps_one_earlier_file_for_each() {
+    let cluster = with_embedded_job();
+    cluster.sandbox.expect_exit(0, "restore --abandon");
+    cluster.sandbox.expect_exit(0, &at(&cluster, 1, "jobs enqueue mail --after 1h"));
+    let kept = [3, 1, 1, 3, 1, 3].map(|node| {
+        cluster.sandbox.expect_exit(0, &at(&cluster, node, "backup file"));
+        let names =
+            fs::read_dir(cluster.sandbox.path("")).unwrap().map(|it| it.unwrap().file_name());
+        names.filter(|it| it.to_string_lossy().starts_with("file.earlier-")).count()
+    });
+    assert_eq!(kept, [0, 1, 1, 2, 2, 2]);
+}
+
+#[test]
 fn a_repetition_does_not_end_a_pause() {
     let (cluster, _) = with_failed_table(Cluster::start(1), " --paused");
     assert!(cluster.sandbox.expect_exit(1, RESTORE).contains("repeat it with --paused"));
@@ -312,10 +326,8 @@ fn a_restarted_minority_without_raft_restores_no_set_until_the_others_run_or_are
     wait_for_refusal(&cluster, &restore, "needs all members, and these do not answer: n3, n4");
     cluster.sandbox.expect_exit(0, &at(&cluster, 1, "restore --abandon"));
     assert!(cluster.sandbox.expect_exit(1, &restore).contains("more than half"));
-    assert!(
-        cluster.sandbox.expect_exit(0, &at(&cluster, 1, "backup file")).contains("n3, n4 did not")
-    );
-    assert!(cluster.sandbox.path("file.earlier-majority").exists());
+    let said = cluster.sandbox.expect_exit(0, &at(&cluster, 1, "backup other"));
+    assert!(said.contains("n3, n4 did not answer"), "{said}");
     cluster.sandbox.expect_exit(0, &at(&cluster, 1, "forget n4"));
     cluster.sandbox.wait_for_output(&restore, "1 CRDT");
 }

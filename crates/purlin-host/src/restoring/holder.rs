@@ -45,7 +45,9 @@ impl Record {
 
     /// Notes that the operator has removed the node `name`. Returns whether a restore would have waited for it.
     pub fn forget(&mut self, name: &str) -> bool {
-        let mut holders = Vec::from_iter(self.importer.iter().chain(&self.embedded).cloned());
+        let mut holders = Vec::from_iter(
+            [&self.importer, &self.embedded, &self.abandoned].into_iter().flatten().cloned(),
+        );
         holders.retain(|it| it.node == name && !self.is_forgotten(it));
         for holder in &holders {
             self.raise(&holder.part(), Mark::Lost, self.mark_of(holder, Mark::Returned) + 1);

@@ -27,7 +27,7 @@ pub(super) struct Embedded<'a> {
     not(any(feature = "work", feature = "tables")),
     expect(unused_variables, unused_mut, reason = "no store is embedded")
 )]
-fn kinds(node: &Node, summary: &BackupSummary) -> Vec<&'static str> {
+pub(super) fn kinds(node: &Node, summary: &BackupSummary) -> Vec<&'static str> {
     let mut kinds = Vec::new();
     #[cfg(feature = "work")]
     kinds.extend(
@@ -76,12 +76,11 @@ impl<'a> Embedded<'a> {
         record: &'r Record,
         continues: bool,
     ) -> Result<Option<&'r Holder>, Problem> {
-        let is_concerned = match continues {
-            true => record.fills_embedded,
-            false => self.source != 0 && record.embedded_source == self.source,
+        let earlier = match continues {
+            true => record.embedded.as_ref(),
+            false => record.abandoned.as_ref().filter(|_| record.abandoned_source == self.source),
         };
-        let earlier =
-            record.embedded.as_ref().filter(|it| is_concerned && Some(*it) != self.me.as_ref());
+        let earlier = earlier.filter(|it| Some(*it) != self.me.as_ref());
         let Some(holder @ Holder { node: other, .. }) = earlier else { return Ok(None) };
         let is_lost = other == self.node.id().name.as_str()
             || (record.is_forgotten(holder) && is_down(self.node, other));
@@ -103,6 +102,5 @@ impl<'a> Embedded<'a> {
     pub(super) fn claim(&self, record: &mut Record) {
         let Some(me) = &self.me else { return };
         (record.embedded, record.embedded_source) = (Some(me.clone()), self.source);
-        record.fills_embedded = true;
     }
 }

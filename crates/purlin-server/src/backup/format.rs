@@ -67,6 +67,9 @@ pub struct BackupSummary {
     /// The patterns of `skip` that the backup was taken with.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skip: Vec<String>,
+    /// Identifies the node's disk, if the backup has data that only this disk may have: in embedded stores, or without Raft.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk: Option<String>,
     /// The members that did not answer, if they were at least half of all. Their later writes to CRDTs and flags are missing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub absent: Vec<String>,

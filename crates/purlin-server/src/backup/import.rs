@@ -49,8 +49,9 @@ pub(crate) async fn begin(
         }
     }
     let embedded = Embedded::of(node, summary, &selection).await?;
-    let takes_over = |record: &restoring::Record| {
-        (continues(record) || may_replace) && embedded.check(record, continues(record)).is_ok()
+    let takes_over = |record: &restoring::Record| match continues(record) {
+        true => embedded.check(record, true).is_ok(),
+        false => may_replace && embedded.check(&record.ended(), false).is_ok(),
     };
     let takeover = state::take_over(node, takes_over).await?;
     let ended = || node.host().restoring().ended();
@@ -117,7 +118,7 @@ pub(crate) async fn begin(
     {
         let jobs = Selection { only: vec![contents::JOBS.to_owned()], skip: Vec::new() };
         if Snapshot::survey(node, jobs, false).await.is_ok_and(|it| it.counts.jobs > 0) {
-            state::record(node, state::completed(node)).await?;
+            state::record(node, state::completed(record)).await?;
             return Err(not_empty("a job"));
         }
     }

@@ -31,10 +31,11 @@ fn absent(node: &Node, unaware: &Unaware) -> (usize, Vec<NodeName>) {
     (all.len(), all.into_iter().filter(|it| is_down(node, it.as_str()) || has_failed(it)).collect())
 }
 
-fn advice(absent: &[NodeName]) -> String {
+fn advice(node: &Node, absent: &[NodeName]) -> String {
     let names = Vec::from_iter(absent.iter().map(NodeName::as_str)).join(", ");
     format!(
-        "these do not answer: {names}; start them, or run `purlin forget` for those whose disks are lost"
+        "these do not answer: {names}; start them, or run `purlin forget` through {} for those whose disks are lost",
+        node.id().name
     )
 }
 
@@ -47,7 +48,10 @@ pub(super) fn absent_half(node: &Node, unaware: &Unaware) -> Option<Vec<NodeName
 /// Checks that more than half of the members have the record, so that each later import of CRDTs finds it.
 pub(super) fn check_majority(node: &Node, unaware: &Unaware) -> Result<(), String> {
     absent_half(node, unaware).map_or(Ok(()), |absent| {
-        Err(format!("CRDTs and flags need more than half of the members, and {}", advice(&absent)))
+        Err(format!(
+            "CRDTs and flags need more than half of the members, and {}",
+            advice(node, &absent)
+        ))
     })
 }
 
@@ -62,7 +66,7 @@ pub(super) async fn check_repetition(node: &Node) -> Result<(), String> {
         (_, absent) if absent.is_empty() || groups::has_main(node) => Ok(()),
         (_, absent) => Err(format!(
             "the restore may have ended without this node, so a repetition needs all members, and {}",
-            advice(&absent)
+            advice(node, &absent)
         )),
     }
 }

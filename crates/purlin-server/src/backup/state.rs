@@ -112,7 +112,8 @@ pub(crate) async fn update(node: &Node, state: RestoreState) -> Result<(), Probl
     let pending = held.clone().filter(|_| is_paused).unwrap_or(pending);
     let mut next = Record { pending, pages_done, is_paused, held, ..before.clone() };
     if is_paused {
-        (next.node, next.embedded) = (None, completed(node).embedded);
+        next.node = None;
+        next.complete_embedded();
     }
     mark_pipelines(node, &before, &mut next);
     record(node, next).await.map(drop)
@@ -134,18 +135,17 @@ fn with_pipelines(mut held: Selection) -> Selection {
     held
 }
 
-/// Returns the record that follows a complete restore. Another node may then restore the same embedded data.
-pub(super) fn completed(node: &Node) -> Record {
-    let mut record = node.host().restoring().ended();
-    let restore = node.host().restoring().unfinished();
-    record.embedded.take_if(|_| restore.is_some_and(|it| it.fills_embedded));
-    record
+/// Returns the record that follows a complete restore.
+pub(super) fn completed(mut restore: Record) -> Record {
+    restore.complete_embedded();
+    restore.ended()
 }
 
 /// Ends the restore of the command `id`, and returns its last state.
 pub(crate) async fn finish(node: &Node, id: &str) -> Result<RestoreState, Problem> {
     let _permit = permit(node, id).await?;
-    let (before, mut next) = (current(node)?, completed(node));
+    let before = current(node)?;
+    let mut next = completed(before.clone());
     mark_pipelines(node, &before, &mut next);
     record(node, next).await.map(|_| RestoreState::of(before))
 }

@@ -2,10 +2,11 @@
 
 use purlin::{
     Node, NodeBuilder,
+    host::restoring::Record,
     review::Outcome,
     work::{
         Job, JobError, Kind, Worker,
-        engine::{JobCounts, Query, QueryResult},
+        engine::{JobCounts, JobFilter, Query, QueryResult},
         store::ReplicatedStore,
         workflow::{Flow, Workflow},
     },
@@ -183,4 +184,25 @@ fn a_message_takes_effect_once_although_every_node_has_the_trigger() {
     world.run_for(secs(1)).unwrap();
     let counts = counts(&mut world, "a");
     assert_eq!((counts.completed, counts.unfinished()), (1, 2), "waiter; mail and ship");
+}
+
+#[test]
+fn a_restore_publishes_no_ending_again() {
+    const JOBS: usize = 300;
+    let mut world = cluster();
+    let count = async |node: Node| {
+        let (jobs, mut endings) = (node.jobs(), node.pubsub().subscribe("purlin/jobs/#").unwrap());
+        let end_jobs = async |count| {
+            jobs.enqueue_all((0..count).map(|_| jobs.job("mail", &()))).await.unwrap();
+            jobs.cancel_all(JobFilter::default()).await.unwrap();
+            tokio::time::sleep(secs(5)).await;
+        };
+        end_jobs(JOBS).await;
+        let restored_at = [("jobs".to_owned(), node.clock().wall().as_millis() * 1_000)].into();
+        node.host().record_restore(Record { restored_at, ..Record::default() }).await.unwrap();
+        end_jobs(1).await;
+        end_jobs(1).await;
+        endings.recv_many(&mut Vec::new(), 2 * JOBS).await
+    };
+    assert_eq!(world.on("a", count).unwrap(), JOBS + 2);
 }

@@ -9,7 +9,10 @@ use purlin_host::{
     selection::Selection,
 };
 
-use super::backup::{FORMAT, Piece};
+use super::{
+    backup::{FORMAT, Piece},
+    tail::RESTORED,
+};
 use crate::{Tables, definition::split_name, machine::encode, tables::SYSTEM_GROUP};
 
 const PREFIX: &str = "tables/";
@@ -78,7 +81,9 @@ pub fn read_page(page: Page, edit: &Edit, contents: &mut Contents) -> Result<Opt
     let new_name = edit.new_name.as_deref().and_then(|it| it.strip_prefix(PREFIX));
     let mut is_changed = new_name.is_some();
     let mut keeps = |table: &mut String| {
-        let part = edit.target(&part_of(table));
+        // The tails that release 0.1.2 has saved as rows belong to the revisions of another cluster.
+        let part =
+            edit.target(&part_of(table)).filter(|_| table.rsplit('.').next() != Some(RESTORED));
         is_changed |= part.is_none();
         new_name.inspect(|name| (*name).clone_into(table));
         part

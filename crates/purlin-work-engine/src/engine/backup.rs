@@ -203,15 +203,19 @@ impl Command {
 }
 
 impl Job {
-    /// Whether `own` is an unfinished workflow that lacks signals or steps of this copy. It would wait for those signals for good.
+    /// Whether `own` is an unfinished workflow that lacks signals or steps of this copy, and has none that this copy lacks.
     fn is_ahead_of(&self, own: &Self) -> bool {
-        let numbers =
-            |job: &Self| job.flow.as_ref().map_or((0, 0), |it| (it.generation, it.last_signal));
-        let ((generation, signal), (own_generation, own_signal)) = (numbers(self), numbers(own));
-        let has_more = self.is_ended_workflow()
-            || signal > own_signal
-            || self.journal().len() > own.journal().len();
-        own.workflow && !own.state.is_ended() && (generation, has_more) > (own_generation, false)
+        let generation = |job: &Self| job.flow.as_ref().map_or(0, |it| it.generation);
+        let progress = |job: &Self| {
+            let signals = job.flow.as_ref().map_or(0, |it| it.last_signal);
+            let (is_cancelled, has_ended) = (job.cancel_requested(), job.is_ended_workflow());
+            [signals, job.journal().len() as u64, is_cancelled.into(), has_ended.into()]
+        };
+        let (saved, kept) = (progress(self), progress(own));
+        let has_more = saved != kept && saved.iter().zip(&kept).all(|(saved, kept)| saved >= kept);
+        own.workflow
+            && !own.state.is_ended()
+            && (generation(self), has_more) > (generation(own), false)
     }
 }
 

@@ -196,6 +196,7 @@ fn a_restore_replaces_only_the_workflows_that_lack_a_part_of_the_backup() {
     assert_eq!(copy.claim("n1").len(), 2);
     original.ok(signal(signalled, "approved"));
     original.finish(ended, complete());
+    original.record(behind, vec![done("a")]).unwrap();
 
     restore(&original, &mut copy);
     let states = [signalled, ended, behind].map(|id| copy.job(id).state);
