@@ -213,12 +213,16 @@ class BackupCounts(TypedDict):
 
 class BackupSummary(TypedDict):
     """The origin and the contents of a backup."""
+    #: The members that did not answer, if they were at least half of all. Their later writes to CRDTs and flags are missing.
+    absent: NotRequired[List[str]]
     #: The name of the cell, if the cluster is one.
     cell: NotRequired[str | None]
     #: The name of the cluster.
     cluster: str
     #: The number of records of each kind.
     counts: BackupCounts
+    #: Identifies the node's disk, if the backup has data that only this disk may have: in embedded stores, or without Raft.
+    disk: NotRequired[str | None]
     #: An upper bound of the fencing tokens granted before the backup.
     fencing_token: int
     #: The hexadecimal numbers that identify the founding of the cluster, if it has a Raft group. Those of its

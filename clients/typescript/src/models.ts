@@ -220,12 +220,16 @@ export interface BackupCounts {
 
 /** The origin and the contents of a backup. */
 export interface BackupSummary {
+  /** The members that did not answer, if they were at least half of all. Their later writes to CRDTs and flags are missing. */
+  absent?: Array<string>;
   /** The name of the cell, if the cluster is one. */
   cell?: string | null;
   /** The name of the cluster. */
   cluster: string;
   /** The number of records of each kind. */
   counts: BackupCounts;
+  /** Identifies the node's disk, if the backup has data that only this disk may have: in embedded stores, or without Raft. */
+  disk?: string | null;
   /** An upper bound of the fencing tokens granted before the backup. */
   fencing_token: Int64;
   /**

@@ -191,7 +191,8 @@ fn a_restore_publishes_no_ending_again() {
     const JOBS: usize = 300;
     let mut world = cluster();
     let count = async |node: Node| {
-        let (jobs, mut endings) = (node.jobs(), node.pubsub().subscribe("purlin/jobs/#").unwrap());
+        let (jobs, mut endings) =
+            (node.jobs(), node.pubsub().subscribe("purlin/jobs/mail/cancelled").unwrap());
         let end_jobs = async |count| {
             jobs.enqueue_all((0..count).map(|_| jobs.job("mail", &()))).await.unwrap();
             jobs.cancel_all(JobFilter::default()).await.unwrap();
