@@ -107,8 +107,8 @@ impl TailExport {
         let Some(tail) = self.earlier.as_ref().filter(|_| self.copied < self.schema.created) else {
             return Ok(Vec::new());
         };
-        let saved = |change| match change {
-            Ok(Change::<Json> { revision, kind, key, row }) => {
+        let saved = |change: Result<Change<Json>, u64>| match change {
+            Ok(Change { revision, kind, key, row }) => {
                 (revision, kind, row.unwrap_or(key).to_string())
             }
             Err(revision) => (revision, ChangeKind::Put, String::new()),
