@@ -60,8 +60,6 @@ pub use purlin_macros::{aggregate, event, projection};
 #[cfg(feature = "postgres")]
 pub use sqlx;
 
-#[doc(hidden)]
-pub use self::subscription::state::OtherTypes;
 pub use self::{
     aggregate::{Aggregate, Dispatch, Handle, Loaded},
     append::{Append, Appended, Expected, Imported},
@@ -87,5 +85,7 @@ pub use self::{
     capability::backup::{check_new_name, read_page as read_backup_page},
     typed::distinct,
 };
+#[doc(hidden)]
+pub use self::{query::FormerQueries, subscription::state::OtherTypes};
 #[doc(hidden)]
 pub use {self::typed::linked, purlin_core::event_types::submit as link};

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use purlin_core::Fnv1a;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -116,17 +117,24 @@ impl Query {
         self.0.iter().filter(|_| lists).flat_map(|it| it.types.clone()).collect()
     }
 
-    /// Also selects the types of `stored`, if both queries list types.
-    pub(crate) fn keep_types_of(&mut self, stored: &Self) {
-        let (own, all) = (self.types(), stored.types());
-        match (&mut self.0[..], &stored.0[..]) {
-            _ if own.is_empty() || all.is_empty() => {}
-            ([only], [_]) => {
-                only.types.clone_from(&all);
-                only.types.extend(own.into_iter().filter(|it| !all.contains(it)));
+    /// Returns a query that also selects what `other` selects. It is unchanged if it does so already.
+    pub(crate) fn united(mut self, other: &Self) -> Self {
+        for added in &other.0 {
+            if self.0.iter().any(|it| it.covers(added)) {
+                continue;
             }
-            _ => self.0.extend(stored.without(&own).0),
+            self.0.retain(|it| !added.covers(it));
+            let with_types =
+                |it: &Alternative| Alternative { types: it.types.clone(), ..added.clone() };
+            match self.0.iter_mut().find(|it| **it == with_types(it)) {
+                Some(same) => {
+                    let missing = added.types.iter().filter(|it| !same.types.contains(it));
+                    same.types.extend(Vec::from_iter(missing.cloned()));
+                }
+                None => self.0.push(added.clone()),
+            }
         }
+        self
     }
 
     /// Returns a query that lists types, without `kinds`. It may have no alternative.
@@ -169,6 +177,59 @@ impl Query {
     }
 }
 
+impl Alternative {
+    /// Whether each event that `other` selects meets these requirements too.
+    fn covers(&self, other: &Self) -> bool {
+        let is_implied =
+            |own: &Option<String>, other: &Option<String>| own.is_none() || own == other;
+        let has_types =
+            !other.types.is_empty() && other.types.iter().all(|it| self.types.contains(it));
+        let starts = [&other.stream, &other.prefix].into_iter().flatten();
+        (self.types.is_empty() || has_types)
+            && self.tags.iter().all(|it| other.tags.contains(it))
+            && is_implied(&self.stream, &other.stream)
+            && self.prefix.iter().all(|own| starts.clone().any(|it| it.starts_with(own)))
+            && is_implied(&self.causation, &other.causation)
+            && is_implied(&self.correlation, &other.correlation)
+    }
+}
+
+/// The hashes of the last queries that a reader has had. Code that declares one of them is an earlier release. For
+/// Purlin's own crates.
+#[doc(hidden)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FormerQueries(Vec<u64>);
+
+impl FormerQueries {
+    const MAX: usize = 16;
+
+    fn hash(query: &Query) -> u64 {
+        Fnv1a::hash(&serde_json::to_vec(query).expect("a query is plain data"))
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn contains(&self, query: &Query) -> bool {
+        self.0.contains(&Self::hash(query))
+    }
+
+    /// Returns the query that follows `stored` when a node starts with `declared`. A former query removes nothing from
+    /// it, unless an operator `replaces` it.
+    pub fn follow(&mut self, stored: &Query, declared: &Query, replaces: bool) -> Query {
+        let next = match !replaces && self.contains(declared) {
+            true => stored.clone().united(declared),
+            false => declared.clone(),
+        };
+        if next != *stored && !self.contains(stored) {
+            self.0.push(Self::hash(stored));
+            self.0.drain(..self.0.len().saturating_sub(Self::MAX));
+        }
+        next
+    }
+}
+
 impl fmt::Display for Query {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let describe = |it: &Alternative| {
@@ -184,5 +245,30 @@ impl fmt::Display for Query {
             if parts.is_empty() { "all".to_owned() } else { parts.join(", ") }
         };
         f.write_str(&self.0.iter().map(describe).collect::<Vec<_>>().join(" or "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_former_query_removes_nothing_and_a_new_one_replaces_all() {
+        let (eu, us) = (Query::tag("eu"), Query::tag("us"));
+        let orders = |prefix| Query::all().in_streams(prefix);
+        let of = |kinds: &[&str]| Query::tag("eu").of_kinds(kinds.iter().copied());
+        for (old, new, both) in [
+            (eu.clone(), us.clone(), us.or(eu.clone())),
+            (eu.clone(), Query::all(), Query::all()),
+            (Query::all(), eu, Query::all()),
+            (orders("order-eu"), orders("order-"), orders("order-")),
+            (of(&["A", "B"]), of(&["B", "C"]), of(&["B", "C", "A"])),
+        ] {
+            let mut former = FormerQueries::default();
+            assert_eq!(former.follow(&old, &new, false), new);
+            assert_eq!(former.follow(&new, &old, false), both);
+            assert_eq!(former.follow(&both, &new, false), both);
+            assert_eq!(former.follow(&both, &old, true), old);
+        }
     }
 }

@@ -195,19 +195,20 @@ Examples:
 
 `purlin eventstore projections` shows the progress. Needs the token.")]
     Rebuild(Named),
-    /// Stop delivering the events of a type whose handler was removed
+    /// Stop delivering the events that no running release handles
     #[command(after_help = "\
 Examples:
-  purlin eventstore retire shipping Returned
+  purlin eventstore retire shipping Returned     a type whose handler was removed
+  purlin eventstore retire mailer                all that a rolled back release had added to a subscription
 
-A projection or process manager keeps the types of all its releases, so that a restart or a rollback skips no event.
-The events of a type that no running release handles wait, and block their lane. Needs the token.")]
+A subscription, projection or process manager keeps what its other releases select, so that a restart or a rollback skips no event.
+The events that no running release handles wait, and block their lane. Needs the token.")]
     Retire {
-        /// The projection or process manager
+        /// The subscription, projection or process manager
         name: String,
-        /// The type of the events
+        /// The type of the events; default: all that the release which has started last does not select
         #[arg(value_name = "TYPE")]
-        kind: String,
+        kind: Option<String>,
     },
     /// Delete a subscription or projection with its dead letters
     #[command(after_help = "\

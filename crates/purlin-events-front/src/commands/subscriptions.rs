@@ -34,7 +34,7 @@ pub(super) async fn run(scope: Scope<'_>, command: &Command, output: &mut Output
         Command::Rebuild(Named { name }) => (name, "rebuild", None),
         Command::Retire { name, .. } => (name, "retire", None),
     };
-    let kind = if let Command::Retire { kind, .. } = command { Some(kind.clone()) } else { None };
+    let kind = if let Command::Retire { kind, .. } = command { kind.clone() } else { None };
     let change =
         api::ChangeSubscription::new(scope.name, name, action).position(position).r#type(kind);
     let done = scope.client.call(change, ()).await?;
@@ -43,7 +43,12 @@ pub(super) async fn run(scope: Scope<'_>, command: &Command, output: &mut Output
         Command::Discard(_) => format!("discarded {}", count(done.changed, "dead letter")),
         Command::Park(_) => format!("parked {}", count(done.changed, "event")),
         Command::Seek { position, .. } => format!("{name} continues after position {position}"),
-        Command::Retire { kind, .. } => format!("{name} no longer gets events of the type {kind}"),
+        Command::Retire { kind: Some(kind), .. } => {
+            format!("{name} no longer gets events of the type {kind}")
+        }
+        Command::Retire { .. } => {
+            format!("{name} gets only the events that its last started release selects")
+        }
         _ => format!("requested a rebuild of {name}"),
     };
     report(&done, &line, output)

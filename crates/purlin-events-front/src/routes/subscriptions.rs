@@ -166,13 +166,14 @@ async fn dead_letters(request: ScopeRequest) -> Result<Json<ParkedEvents>, Probl
 async fn change(request: ScopeRequest) -> Result<Json<SubscriptionChange>, Problem> {
     let (action, position) = (request.params.path("action")?, request.number("position")?);
     let kind = request.text("type");
-    if kind.is_some() != (action == "retire") {
-        return Err(invalid("retire needs the parameter type, and no other action takes it"));
+    if kind.is_some() && action != "retire" {
+        return Err(invalid("only retire takes the parameter type"));
     }
     let changed = match (action.as_str(), position) {
-        ("retire", None) => {
-            Box::pin(consumer(&request).await?.retire(kind.unwrap_or_default())).await.map(|()| 1)
-        }
+        ("retire", None) => match kind {
+            Some(kind) => consumer(&request).await?.retire(kind).await.map(|()| 1),
+            None => consumer(&request).await?.retire_others().await.map(|()| 1),
+        },
         ("replay", _) => Box::pin(consumer(&request).await?.replay(position)).await,
         ("discard", _) => Box::pin(consumer(&request).await?.discard(position)).await,
         ("park", None) => Box::pin(consumer(&request).await?.park()).await,

@@ -1,6 +1,9 @@
 //! Loads the state of an aggregate, and stores its snapshots.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
+use parking_lot::Mutex;
 use purlin_core::postcard;
 use purlin_host::shape::Signature;
 use serde::{Deserialize, Serialize};
@@ -58,6 +61,18 @@ pub(crate) fn to_json<A: Aggregate>(state: &A) -> Result<String, EventError> {
 
 pub(crate) fn from_json<A: Aggregate>(json: &str) -> serde_json::Result<A> {
     crate::typed::read(json.as_bytes())
+}
+
+/// Logs once for each aggregate.
+fn warn_of_other_code(aggregate: &'static str, stream: &str) {
+    static LOGGED: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
+    if LOGGED.lock().insert(aggregate) {
+        tracing::warn!(
+            aggregate,
+            stream,
+            "the stream was truncated, so its state begins with a snapshot that other code has computed"
+        );
+    }
 }
 
 impl<A: Aggregate> Loaded<A> {
@@ -133,11 +148,24 @@ impl<A: Aggregate> Loaded<A> {
         let is_same_shape = |rest: &[u8]| rest.is_empty() || rest == fingerprint::<A>();
         if let Some(Ok((Snapshot { snapshot_version, code, version, position, json }, rest))) =
             record.as_ref().map(|record| postcard::take_from_bytes(&record.value))
-            && snapshot_version == A::SNAPSHOT_VERSION
-            && ((code == A::CODE && is_same_shape(rest)) || is_truncated)
+            && let is_current = (snapshot_version, code) == (A::SNAPSHOT_VERSION, A::CODE)
+            && is_same_shape(rest)
+            && (is_current || is_truncated)
             && (self.version + 1..=until).contains(&version)
-            && let Ok(state) = from_json(&json)
         {
+            let state = match from_json(&json) {
+                Ok(state) => state,
+                Err(_) if !is_truncated => return Ok(()),
+                Err(why) => {
+                    return Err(EventError::Undecodable(format!(
+                        "cannot load {stream:?}: it was truncated, and this release cannot read its snapshot: {why}; \
+                         give a new field `#[serde(default)]`, and a renamed one `#[serde(alias)]`"
+                    )));
+                }
+            };
+            if !is_current {
+                warn_of_other_code(A::NAME, stream);
+            }
             *self = Self { state, version, position, snapshot: version, is_personal: false };
         }
         Ok(())

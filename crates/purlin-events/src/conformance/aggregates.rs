@@ -161,7 +161,28 @@ async fn a_truncation_leaves_an_aggregate_what_it_needs(scope: &Scope) -> Checke
         assert_eq!(scope.truncate(shelf.stream(), covered + 1).await?, covered);
     }
     assert_eq!(shelf.load().await?.state.count, 5);
+    assert_eq!(DeliveriesHandle::of(scope, "cut-short").load().await?.state.count, 5);
+    assert_eq!(RaisedHandle::of(scope, "cut-short").load().await?.state.count, 5);
     Ok(())
+}
+
+/// A later release of a shelf, with a new version of its snapshots.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Raised {
+    count: u32,
+}
+
+#[purlin_macros::aggregate(name = "shelf", snapshot = "2 events", snapshot_version = 2, crate = crate)]
+impl Raised {
+    #[command]
+    fn stock(&self) -> Result<Stocked, String> {
+        self.count.checked_add(1).map(|_| Stocked { count: 1 }).ok_or_else(String::new)
+    }
+
+    #[apply]
+    fn stocked(&mut self, it: &Stocked) {
+        self.count += it.count;
+    }
 }
 
 /// A later release of a shelf, which counts deliveries.

@@ -33,6 +33,8 @@ pub struct Consumer {
     declared: Option<Arc<Subscription>>,
     /// The types for which this node has code. Empty if its handler takes any event.
     pub(crate) handled_types: Arc<[String]>,
+    /// Whether the declared query is a former one, and the stored one selects events for another release too.
+    has_returned: bool,
 }
 
 /// What this consumer has learned and not stored.
@@ -84,7 +86,8 @@ impl Scope {
     /// Creates a persistent subscription, or updates its definition. It keeps its position.
     ///
     /// If the query lists types, the consumer takes no event of another type. Such an event waits for a release that
-    /// lists its type. So a query that the subscription has had before removes no type: see [`Consumer::retire`].
+    /// lists its type. A query that the subscription has had before removes nothing from the stored one, because it may
+    /// be that of an old node. The events that it does not select then wait too: see [`Consumer::retire`].
     ///
     /// # Errors
     /// The definition is invalid, or the back end did not answer. It is safe to repeat.
@@ -107,9 +110,11 @@ impl Scope {
         }
         let consumer = Consumer::new(self, subscription.name.clone());
         while !State::define(self, subscription.clone(), Commit::default(), others).await? {}
-        let after =
-            Some(State::load(self, &subscription.name, Freshness::Monotonic).await?.position());
+        let state = State::load(self, &subscription.name, Freshness::Monotonic).await?;
+        let after = Some(state.position());
         Ok(Consumer {
+            has_returned: others == OtherTypes::KeepIfFormer
+                && state.header.definition.query != subscription.query,
             handled_types: subscription.query.types().into(),
             declared: Some(Arc::new(Subscription { after, ..subscription })),
             ..consumer
@@ -142,6 +147,7 @@ impl Consumer {
             progress,
             declared: None,
             handled_types: Arc::default(),
+            has_returned: false,
         }
     }
 
@@ -256,18 +262,28 @@ impl Consumer {
         }
     }
 
-    /// Another release has added the type, and one of its nodes will take the event.
+    /// Another release has selected the event, and one of its nodes will take it.
     fn no_handler(&self, event: &Event) -> HandlerError {
         let (name, kind, scope) = (&self.name, event.kind(), self.scope.name());
+        let (cause, retired) = match self.has_returned {
+            true => (format!("only another release selects this {kind}: deploy it"), name.clone()),
+            false => (
+                format!("this release has no handler for {kind}: deploy one"),
+                format!("{name} {kind}"),
+            ),
+        };
         HandlerError::temporary(format_args!(
-            "this release has no handler for {kind}: deploy one, or run `purlin eventstore retire {name} {kind} --scope {scope}`"
+            "{cause}, or run `purlin eventstore retire {retired} --scope {scope}`"
         ))
     }
 
     fn can_handle(&self, event: &Event) -> bool {
-        self.handled_types.is_empty()
-            || event.is_forgotten()
-            || self.handled_types.iter().any(|it| it == event.kind())
+        let types = &self.handled_types;
+        event.is_forgotten()
+            || match self.declared.as_deref().filter(|_| self.has_returned) {
+                Some(declared) => declared.query.matches(event),
+                None => types.is_empty() || types.iter().any(|it| it == event.kind()),
+            }
     }
 
     /// Creates the subscription again if the scope has lost it. It would otherwise look removed.

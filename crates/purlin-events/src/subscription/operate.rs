@@ -214,6 +214,28 @@ impl Consumer {
         }
     }
 
+    /// Stops delivering the events that only another release selects, after a consumer has returned to a former query.
+    ///
+    /// # Errors
+    /// [`EventError::Invalid`] if the consumer that has started last selects all that the subscription delivers.
+    #[purlin_macros::compiled_once]
+    pub async fn retire_others(&self) -> Result<(), EventError> {
+        loop {
+            let (mut state, mut commit) = (self.state().await?, Commit::default());
+            let Some(query) = state.header.returned_to.take() else {
+                let (name, query) = (&self.name, &state.header.definition.query);
+                return Err(EventError::Invalid(format!(
+                    "{name} selects {query}, and has not returned to a former query: name the type to retire"
+                )));
+            };
+            state.header.definition.query = query;
+            state.write_all(&mut commit);
+            if self.scope.commit(&commit).await? {
+                return Ok(());
+            }
+        }
+    }
+
     /// Deletes the subscription with its dead letters, which stops its consumers. For a projection it
     /// deletes the read model in Purlin's storage too, and a node that runs it builds it again.
     ///

@@ -1,6 +1,5 @@
 //! The records of one subscription: `s/NAME/` for its definition, and `s/NAME/NN` for each lane.
 
-use purlin_core::Fnv1a;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -8,14 +7,13 @@ use super::{
     lane::{Failure, Lane},
 };
 use crate::{
-    EventError, Query, Scope,
+    EventError, FormerQueries, Query, Scope,
     backend::{Commit, Freshness, Record},
     limits::{LANES_MAX, SUBSCRIPTIONS_MAX, check_size},
     scope::RECORDS_PER_PAGE,
 };
 
 const PREFIX: &str = "s/";
-const FORMER_MAX: usize = 16;
 /// The records `d/NAME/POSITION`.
 pub(crate) const DEAD_LETTERS: &str = "d/";
 
@@ -25,12 +23,14 @@ pub(crate) struct Header {
     pub(crate) dead_letters: u64,
     /// Added to the version of a lane's record to give a fencing token.
     pub(crate) token_base: u64,
-    /// The hashes of the last queries that were replaced. Code that declares one of them is an earlier release.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    former: Vec<u64>,
+    #[serde(default, skip_serializing_if = "FormerQueries::is_empty")]
+    former: FormerQueries,
+    /// The former query with which a consumer has started last, if the definition selects more.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) returned_to: Option<Query>,
 }
 
-/// What a definition does with the stored types that its query lacks.
+/// What a definition does with the events that only the stored query selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OtherTypes {
     /// An operator has changed the query.
@@ -51,10 +51,6 @@ pub(crate) struct State {
 
 pub(super) fn dead_letter_key(name: &str, position: u64) -> String {
     format!("{DEAD_LETTERS}{name}/{position:020}")
-}
-
-fn hash(query: &Query) -> u64 {
-    Fnv1a::hash(&serde_json::to_vec(query).expect("a query is plain data"))
 }
 
 impl State {
@@ -134,34 +130,46 @@ impl State {
             let lane = Lane::after(definition.after.unwrap_or(head).min(head));
             let lanes = vec![(lane, 0); definition.lanes as usize];
             let state = Self {
-                header: Header { definition, dead_letters: 0, token_base: 0, former: Vec::new() },
+                header: Header {
+                    definition,
+                    dead_letters: 0,
+                    token_base: 0,
+                    former: FormerQueries::default(),
+                    returned_to: None,
+                },
                 version: 0,
                 lanes,
             };
             state.write_all(&mut extra);
             return scope.commit(&extra).await;
         };
-        let stored = &state.header.definition;
+        let Header { definition: stored, former, returned_to, .. } = &mut state.header;
         if stored.is_projection() {
             // Other lanes would apply events twice. A rebuild uses the new ones.
             (definition.lanes, definition.lane_tag) = (stored.lanes, stored.lane_tag.clone());
         }
-        let is_former = state.header.former.contains(&hash(&definition.query));
-        if others == OtherTypes::Keep || (others == OtherTypes::KeepIfFormer && is_former) {
-            definition.query.keep_types_of(&stored.query);
-            definition.check()?;
+        let (name, declared) = (&definition.name, definition.query.clone());
+        if others == OtherTypes::Remove && former.contains(&declared) && declared != stored.query {
+            tracing::warn!(
+                "the subscription {name} returns from {} to the former query {declared}: if an old worker has \
+                 restarted, the events that only the newer query selects are skipped",
+                stored.query
+            );
         }
-        if *stored == definition {
+        definition.query = match others {
+            OtherTypes::Keep => stored.query.clone().united(&declared),
+            _ => former.follow(&stored.query, &declared, others == OtherTypes::Remove),
+        };
+        definition.check()?;
+        let declared =
+            (others != OtherTypes::Keep && declared != definition.query).then_some(declared);
+        if std::mem::replace(returned_to, declared) == *returned_to && *stored == definition {
             return Ok(true);
         }
         extra.writes.clear();
-        let replaced = (stored.query != definition.query).then(|| hash(&stored.query));
         if (stored.lanes, &stored.lane_tag) != (definition.lanes, &definition.lane_tag) {
             state.divide(definition.lanes as usize, &mut extra);
         }
-        let former = &mut state.header.former;
-        former.extend(replaced.filter(|it| others != OtherTypes::Keep && !former.contains(it)));
-        former.drain(..former.len().saturating_sub(FORMER_MAX));
         state.header.definition = definition;
         state.write_all(&mut extra);
         scope.commit(&extra).await

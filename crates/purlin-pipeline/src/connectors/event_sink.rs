@@ -88,7 +88,11 @@ impl EventSink {
         let kind = self.kind.of(message)?;
         let (schema, (tags, subject)) = match message.event_schema(&kind) {
             Some(schema) => (schema, message.event_labels()),
-            None => (1, first_labels(&kind, message.payload()).unwrap_or_default()),
+            // Without a type that says otherwise, a copy of personal data is personal too.
+            None => {
+                let inherited = || (Vec::new(), message.event_labels().1);
+                (1, first_labels(&kind, message.payload()).unwrap_or_else(inherited))
+            }
         };
         let event = NewEvent::new(kind, message.payload().clone()).schema(schema);
         let mut event =

@@ -4,9 +4,9 @@ use std::convert::Infallible;
 
 use bytes::Bytes;
 use purlin_connectors::history::History;
-use purlin_events::{Event, EventError, Query, Scope};
+use purlin_events::{Event, EventError, FormerQueries, Query, Scope};
 use purlin_host::Host;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::{
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     Acks, BoxFuture, Description, Failure, Feed, Ledger, Message, Numbering, PROGRESS_EVERY,
-    Placement, Progress, Source,
+    Partition, Placement, Progress, Source,
 };
 
 /// Reads the events of a scope in order, on one node, from the first event.
@@ -40,6 +40,26 @@ pub struct EventSourceOptions {
     tags: Vec<String>,
     stream: Option<String>,
     stream_prefix: Option<String>,
+}
+
+/// The [`Ledger::mark`] of a partition, in JSON: what the releases of the pipeline select.
+#[derive(Serialize, Deserialize)]
+struct Selection {
+    query: Query,
+    former: FormerQueries,
+}
+
+/// Why a partition is no longer read.
+enum Stop {
+    Store(EventError),
+    /// Only another release selects the event at this position.
+    Foreign(u64),
+}
+
+impl From<EventError> for Stop {
+    fn from(error: EventError) -> Self {
+        Self::Store(error)
+    }
 }
 
 impl EventSourceOptions {
@@ -72,6 +92,9 @@ impl EventSource {
     }
 
     /// Reads only the events that `query` selects. The audit does not count the others.
+    ///
+    /// A query that the pipeline has had before may be that of an old node. The pipeline then waits at an event that only the
+    /// newer query selects, until that release runs it again, or until a rewind.
     pub fn query(self, query: Query) -> Self {
         Self { query, ..self }
     }
@@ -87,15 +110,19 @@ impl EventSource {
                 }
                 resume => resume.unwrap_or(1),
             };
-            let (log, ledgers) = (Log::new(partition, start), feed.ledgers().await?);
+            let ledgers = feed.ledgers().await?;
+            let query = self.shared_query(&partition, &ledgers);
+            let log = Log::new(partition, start);
             let earlier = Vec::from_iter(ledgers.into_iter().filter(|it| it.0 != history.name));
-            let Err(error) = tokio::select! {
+            let Err(stop) = tokio::select! {
                 biased;
-                ended = self.read(&log, History::newest(&earlier, self.scope.name()).1) => ended,
-                ended = self.report(&log) => ended,
+                ended = self.read(&log, &query, History::newest(&earlier, self.scope.name()).1) => ended,
+                ended = self.report(&log, &query) => ended,
             };
-            if !matches!(error, EventError::HistoryChanged { .. }) {
-                return Err(Failure::unavailable(error));
+            match stop {
+                Stop::Store(EventError::HistoryChanged { .. }) => {}
+                Stop::Store(error) => return Err(Failure::unavailable(error)),
+                Stop::Foreign(position) => return refuse(feed, &log, start, position).await,
             }
             history = history.next();
             let end = log.next();
@@ -107,6 +134,22 @@ impl EventSource {
             log.lose_until(end + 1, &cause);
             log.partition.finish(if end > start { end } else { 0 });
         }
+    }
+
+    /// Returns what this release and the others select, and stores that.
+    fn shared_query(&self, partition: &Partition, ledgers: &[(String, Ledger)]) -> Query {
+        let mark =
+            ledgers.iter().find(|it| it.0 == partition.name()).and_then(|it| it.1.mark.as_ref());
+        let first = || Selection { query: self.query.clone(), former: FormerQueries::default() };
+        let Selection { query, mut former } =
+            mark.and_then(|it| serde_json::from_str(it).ok()).unwrap_or_else(first);
+        let query = former.follow(&query, &self.query, partition.is_rewound());
+        let selection = Selection { query, former };
+        let text = serde_json::to_string(&selection).expect("a query is plain data");
+        if mark != Some(&text) {
+            partition.mark(text);
+        }
+        selection.query
     }
 
     /// Passes over the first `events` if a restore has brought them back from the history of the ledger `earlier`.
@@ -127,8 +170,13 @@ impl EventSource {
         Ok(())
     }
 
-    async fn read(&self, log: &Log, earlier: Option<&Ledger>) -> Result<Infallible, EventError> {
-        let mut follow = self.scope.follow(self.query.clone(), log.next().saturating_sub(1));
+    async fn read(
+        &self,
+        log: &Log,
+        query: &Query,
+        earlier: Option<&Ledger>,
+    ) -> Result<Infallible, Stop> {
+        let mut follow = self.scope.follow(query.clone(), log.next().saturating_sub(1));
         let mut page = follow.check().await.map(|()| Vec::<Event>::new());
         loop {
             let events = match page {
@@ -145,17 +193,23 @@ impl EventSource {
             }
             // A restore or a copy may store the lost events again.
             let unread = events.iter().filter(|it| it.position() >= log.next());
-            let messages = Vec::from_iter(unread.map(|it| (it.position(), message(it))));
+            let is_own = |it: &&Event| *query == self.query || self.query.matches(it);
+            let foreign = unread.clone().find(|it| !is_own(it)).map(Event::position);
+            let own = unread.take_while(is_own);
+            let messages = Vec::from_iter(own.map(|it| (it.position(), message(it))));
             log.deliver(messages).await;
+            if let Some(position) = foreign {
+                return Err(Stop::Foreign(position));
+            }
             page = follow.next_page().await;
         }
     }
 
-    async fn report(&self, log: &Log) -> Result<Infallible, EventError> {
+    async fn report(&self, log: &Log, query: &Query) -> Result<Infallible, Stop> {
         loop {
             // The head would be a lag for ever if the newest events do not match.
             let after = log.next().saturating_sub(1);
-            let page = self.scope.read(self.query.clone()).after(after).backward().limit(1).await?;
+            let page = self.scope.read(query.clone()).after(after).backward().limit(1).await?;
             let last = page.events.first().map_or(after, Event::position);
             let lag = self.scope.distance(log.next().saturating_sub(1), last).await?;
             log.partition.progress(Progress::new().end(last + 1).lag(lag));
@@ -188,6 +242,20 @@ impl Source for EventSource {
             }
         })
     }
+}
+
+/// Fails at an event of another release. The end of the session would forget the deliveries since `start`, so it waits for them.
+async fn refuse(feed: &Feed, log: &Log, start: u64, position: u64) -> Result<Infallible, Failure> {
+    let (pipeline, partition) = (feed.pipeline(), log.partition.name());
+    let is_settled = |(name, it): &(String, Ledger)| name == partition && it.floor >= log.next();
+    while log.next() > start && !feed.ledgers().await?.iter().any(is_settled) {
+        sleep(PROGRESS_EVERY).await;
+    }
+    Err(Failure::unavailable(format!(
+        "only another release of the pipeline selects event {position}: deploy that release, or drop its query with \
+         `purlin pipeline rewind {pipeline} {} --partition {partition}`",
+        log.next()
+    )))
 }
 
 fn message(event: &Event) -> Message {

@@ -186,6 +186,37 @@ async fn deploy_queries(query: fn(&[&str]) -> Query) {
 }
 
 #[tokio::test]
+async fn the_events_of_a_newer_tag_wait_until_its_release_runs_or_it_is_retired() {
+    let (_cluster, scope) = start().await;
+    let subscribe = async |query| scope.subscribe(Subscription::new("mail", query)).await.unwrap();
+    let append = async |tag| {
+        scope.append(purlin::events::NewEvent::new("Paid", "{}").tag(tag)).await.unwrap()
+    };
+    let take = async |consumer: &purlin::events::Consumer| {
+        let batch = in_time(consumer.next()).await.unwrap();
+        let tags =
+            Vec::from_iter(batch.events().iter().flat_map(|it| it.tags()).map(str::to_owned));
+        batch.ack().await.map(|()| tags).unwrap()
+    };
+    subscribe(Query::tag("eu")).await;
+    let new = subscribe(Query::all()).await;
+    let old = subscribe(Query::tag("eu")).await;
+    append("us").await;
+    let error = async || {
+        assert!(old.next_within(std::time::Duration::ZERO).await.unwrap().is_none());
+        old.status().await.unwrap().lanes[0].error.clone()
+    };
+    assert!(eventually("the lane waits", error).await.contains("retire mail --scope"));
+    assert_eq!(take(&new).await, ["us"]);
+
+    append("us").await;
+    append("eu").await;
+    old.retire_others().await.unwrap();
+    assert_eq!(take(&old).await, ["eu"]);
+    old.retire_others().await.unwrap_err();
+}
+
+#[tokio::test]
 async fn each_store_warns_of_a_field_that_this_release_does_not_read() {
     use purlin::{events::NewEvent, tables::Json};
     use purlin_work::{JobError, Kind, Worker};

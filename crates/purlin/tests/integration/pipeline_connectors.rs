@@ -547,3 +547,58 @@ async fn a_typed_step_refuses_an_event_of_another_type_with_the_same_fields() {
     .await;
     cluster.stop().await;
 }
+
+/// Runs a pipeline with the tag `eu`, then with all events, and then with the tag again. Returns when the last one waits.
+async fn after_a_rollback(scope: &Scope, store: &TestStore, sink: &TestSink) -> TestRun {
+    let append = async |tag: &str| {
+        scope.append(NewEvent::new("Noted", tag.to_owned()).tag(tag)).await.unwrap()
+    };
+    for (query, done) in [(Query::tag("eu"), 1), (Query::all(), 2)] {
+        append("eu").await;
+        let run = read(store, EventSource::new(scope).query(query), sink);
+        run.until(|_| store.counts().done == done).await;
+        run.drain().await;
+    }
+    for tag in ["eu", "us", "eu"] {
+        append(tag).await;
+    }
+    let run = read(store, EventSource::new(scope).query(Query::tag("eu")), sink);
+    run.until(|it| format!("{it:?}").contains("purlin pipeline rewind test 4")).await;
+    assert_eq!(sink.messages().len(), 3);
+    run
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_events_of_a_newer_query_wait_for_its_release() {
+    let cluster = TestCluster::builder().voters(1).start(1).await;
+    let (scope, store, sink) =
+        (scope(&cluster.nodes[&1]).await, TestStore::default(), TestSink::default());
+    after_a_rollback(&scope, &store, &sink).await.drain().await;
+    read(&store, EventSource::new(&scope), &sink).until(|_| store.counts().done == 5).await;
+    assert_eq!(text(sink.messages()[3].payload()), "us");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rewind_drops_the_query_of_another_release() {
+    let cluster = TestCluster::builder().voters(1).start(1).await;
+    let (scope, store, sink) =
+        (scope(&cluster.nodes[&1]).await, TestStore::default(), TestSink::default());
+    let run = after_a_rollback(&scope, &store, &sink).await;
+    run.rewind("default", 4).await;
+    run.until(|_| store.counts().done == 4).await;
+    assert_eq!((text(sink.messages()[3].payload()), store.holes()), ("eu".to_owned(), Vec::new()));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_of_an_event_under_another_type_is_forgotten_with_it() {
+    let cluster = TestCluster::builder().voters(1).start(1).await;
+    let scope = scope(&cluster.nodes[&1]).await;
+    let personal =
+        at(1, "{}").with_header("event-type", "Joined").with_header("event-subject", "ann");
+    write(&EventSink::new(&scope, "Copied"), [personal]).await;
+    scope.forget("ann").await.unwrap();
+    assert!(scope.read(Query::all()).await.unwrap().events[0].is_forgotten());
+    cluster.stop().await;
+}
