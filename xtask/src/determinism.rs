@@ -114,6 +114,8 @@ const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
             "purlin-reviewer/src/machine.rs",
             // Reads files only if a memory limit is set, which simulated nodes never have.
             "purlin-host/src/memory.rs",
+            // The executable, which is the same for all simulated nodes.
+            "purlin-net/src/rpc/build.rs",
         ],
     ),
 ];

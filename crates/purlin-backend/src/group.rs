@@ -135,7 +135,7 @@ impl GroupManager {
         let (prefix, recorded) = (self.spec.group, Arc::clone(&open));
         self.catalogue
             .open_with(move |group| group.strip_prefix(prefix).is_some_and(|name| recorded(name)));
-        self.rpc.serve(Method::<String, MemberState>::new(self.spec.method), move |_, name| {
+        self.rpc.serve(Method::<String, MemberState>::internal(self.spec.method), move |_, name| {
             let state =
                 manager.upgrade().filter(|_| open(&name)).map(|manager| manager.state(true));
             std::future::ready(
@@ -237,7 +237,7 @@ impl GroupManager {
 
     /// Returns the member's state. The request `true` starts the service first.
     fn method(&self) -> Method<bool, MemberState> {
-        Method::new(self.spec.method)
+        Method::internal(self.spec.method)
     }
 
     /// Uses the key of `Coordinator::founders`, which backups omit.
@@ -328,7 +328,7 @@ impl GroupManager {
             let (rpc, to) = (&self.rpc, &to.name);
             match &self.instance {
                 None => rpc.call(to, self.method(), &starts, within).await,
-                Some(name) => rpc.call(to, Method::new(self.spec.method), name, within).await,
+                Some(name) => rpc.call(to, Method::internal(self.spec.method), name, within).await,
             }
         };
         let calls = self.rpc.fan_out(members, MembersRpc::CALLS_IN_FLIGHT_MAX, CALL_TIMEOUT, call);

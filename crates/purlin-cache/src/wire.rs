@@ -104,20 +104,21 @@ pub type Entries = Vec<(Bytes, Packed)>;
 pub type Versions = Vec<(Bytes, HlcTimestamp)>;
 
 /// Reads the entry under a key.
-pub const GET: Method<(Spec, Bytes), Option<Packed>> = Method::new("cache.get");
+pub const GET: Method<(Spec, Bytes), Option<Packed>> = Method::internal("cache.get");
 /// Stores entries. Returns the highest existing version that superseded one of them, if any.
 pub const STORE: Method<(Spec, Entries, StoreCondition), Option<HlcTimestamp>> =
-    Method::new("cache.store");
+    Method::internal("cache.store");
 /// Offers entries by key and version. Returns the indexes of those that the receiver lacks.
-pub const OFFER: Method<(Spec, Versions), Vec<u32>> = Method::new("cache.offer");
+pub const OFFER: Method<(Spec, Versions), Vec<u32>> = Method::internal("cache.offer");
 /// Applies a conditional change and replicates it to the other owners. Returns `None` if it was
 /// applied but not all owners confirmed.
-pub const CHANGE: Method<(Spec, Bytes, Change), Option<ChangeResult>> = Method::new("cache.change");
+pub const CHANGE: Method<(Spec, Bytes, Change), Option<ChangeResult>> =
+    Method::internal("cache.change");
 /// Clears a cache up to at least the given version.
-pub const CLEAR: Method<(Spec, HlcTimestamp), ()> = Method::new("cache.clear");
+pub const CLEAR: Method<(Spec, HlcTimestamp), ()> = Method::internal("cache.clear");
 /// Returns the statistics of the receiver's caches.
-pub const STATS: Method<(), Vec<CacheStats>> = Method::new("cache.stats");
+pub const STATS: Method<(), Vec<CacheStats>> = Method::internal("cache.stats");
 /// Polls a writer for missed invalidations.
-pub const POLL: Method<PollRequest, Catchup> = Method::new("cache.missed");
+pub const POLL: Method<PollRequest, Catchup> = Method::internal("cache.missed");
 /// Pushes an invalidation to a reader.
-pub const INVALIDATE: Method<InvalidationPush, ()> = Method::new("cache.told");
+pub const INVALIDATE: Method<InvalidationPush, ()> = Method::internal("cache.told");

@@ -19,21 +19,22 @@ use crate::{
 /// The replies are an [`Envelope`].
 pub(crate) type CborMethod = Method<Bytes, Bytes>;
 /// A [`Request`] for data, from a node of the cell.
-pub(crate) const USE: CborMethod = Method::new("purlin-cells.use");
+pub(crate) const USE: CborMethod = Method::internal("purlin-cells.use");
 /// Any [`Request`], from a node of the cell.
-pub(crate) const MANAGE: CborMethod = Method::new("purlin-cells.manage");
+pub(crate) const MANAGE: CborMethod = Method::internal("purlin-cells.manage");
 /// A [`Remote`], from the gateway of another cell. An incompatible protocol must take another name.
-pub(crate) const REMOTE: CborMethod = Method::new("purlin-cells.remote");
+pub(crate) const REMOTE: CborMethod = Method::internal("purlin-cells.remote");
 /// An [`Invocation`], from a gateway to a node of its cell.
-pub(crate) const INVOKE: CborMethod = Method::new("purlin-cells.invoke");
+pub(crate) const INVOKE: CborMethod = Method::internal("purlin-cells.invoke");
 /// A pattern of topics and the number of its messages that were not imported, from a gateway to a node of its cell.
-pub(crate) const MISSED: Method<(String, u64), ()> = Method::new("purlin-cells.missed");
+pub(crate) const MISSED: Method<(String, u64), ()> = Method::internal("purlin-cells.missed");
 /// The Unix time in milliseconds since which the caller imports topics, from a gateway to a node of its cell.
-pub(crate) const TAKEOVER: Method<u64, ()> = Method::new("purlin-cells.takeover");
+pub(crate) const TAKEOVER: Method<u64, ()> = Method::internal("purlin-cells.takeover");
 /// Shows that a node runs a gateway.
-pub(crate) const PING: Method<(), ()> = Method::new("purlin-cells.ping");
+pub(crate) const PING: Method<(), ()> = Method::internal("purlin-cells.ping");
 /// Returns `Gateway::failed_links` of a gateway of the same cell. Releases before 0.1.3 reject it.
-pub(crate) const FAILED_LINKS: Method<(), Option<usize>> = Method::new("purlin-cells.failed_links");
+pub(crate) const FAILED_LINKS: Method<(), Option<usize>> =
+    Method::internal("purlin-cells.failed_links");
 
 /// The most bytes of a page after decompression.
 const UNPACKED_BYTES_MAX: usize = 64 << 20;

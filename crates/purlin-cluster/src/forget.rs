@@ -7,7 +7,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::{cluster::Stopped, driver::Command, swim::State};
 
 /// Removes a member on the callee. The reply is `false` if the member is alive or suspect there.
-pub(crate) const FORGET: Method<NodeId, bool> = Method::new("cluster.forget");
+pub(crate) const FORGET: Method<NodeId, bool> = Method::internal("cluster.forget");
 
 /// The result of [`MembersRpc::forget`](crate::MembersRpc::forget).
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -38,7 +38,7 @@ use std::{
 };
 
 use parking_lot::{Mutex, RwLock};
-use purlin_core::{Instant, NodeId, NodeName};
+use purlin_core::{NodeId, NodeName};
 use purlin_net::{
     Cause, ChannelId, Incoming, PeerEvent, ReturnPath, SendError, Service, ServiceId, Transport,
     frame::ErrorReport,
@@ -175,7 +175,7 @@ pub(crate) struct Inner {
     monitors: Monitors,
     descriptions: Descriptions,
     /// When a cast was last dropped because of its type, and why.
-    unreadable_cast: Mutex<Option<(Instant, String)>>,
+    unreadable_cast: purlin_net::rpc::UnreadableCast,
     counts: Counts,
     /// The number of incoming calls whose reply is not yet queued for sending.
     unanswered: Arc<AtomicUsize>,
@@ -204,7 +204,7 @@ impl Remote {
             routes: RwLock::new(Vec::new()),
             monitors: Monitors::new(limits.monitors_per_node_max),
             descriptions: Descriptions::default(),
-            unreadable_cast: Mutex::default(),
+            unreadable_cast: purlin_net::rpc::UnreadableCast::default(),
             counts: Counts::default(),
             unanswered: Arc::default(),
         });
@@ -323,9 +323,7 @@ impl Remote {
     #[doc(hidden)]
     #[must_use]
     pub fn unreadable_cast(&self) -> Option<String> {
-        let (at, text) = self.0.unreadable_cast.lock().clone()?;
-        (self.0.transport.clock().now().saturating_since(at) < Duration::from_mins(10))
-            .then_some(text)
+        self.0.unreadable_cast.recent(self.0.transport.clock().now())
     }
 
     /// Returns how this node's process calls have ended, sorted by peer and message kind.

@@ -20,7 +20,7 @@ use purlin_net::rpc::Method;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The reply is JSON, so this release ignores fields that a later release adds.
-const GROUPS: Method<(), Vec<u8>> = Method::new("purlin.groups");
+const GROUPS: Method<(), Vec<u8>> = Method::internal("purlin.groups");
 
 /// Registers the RPC handler that reports this node's groups to other nodes.
 pub fn register_rpc(node: &ClusterHost) {

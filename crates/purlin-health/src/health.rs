@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The reply is postcard, so a new field of a link needs a new method name.
-const ROW: Method<(), Row> = Method::new("purlin.health.row");
+const ROW: Method<(), Row> = Method::internal("purlin.health.row");
 const ROW_WITHIN: Duration = Duration::from_secs(1);
 
 /// The detectors of a node. Cheap to clone; they stop when the node leaves or the last clone is

@@ -3,7 +3,7 @@
 //! The record cannot be in a Raft group, because a cluster may have none. Each node keeps it in a file, and
 //! `spread` sends it to the others.
 
-mod holder;
+mod disk;
 mod marks;
 #[cfg(feature = "cluster")]
 mod spread;
@@ -22,7 +22,7 @@ use std::{
 
 use purlin_core::watch;
 
-pub use self::{holder::Holder, marks::Mark};
+pub use self::{disk::Disk, marks::Mark};
 #[cfg(feature = "cluster")]
 pub use self::{
     spread::Unaware,
@@ -75,16 +75,14 @@ pub struct Record {
     pub node: Option<String>,
     /// The cluster address of [`Record::node`]. A restarted member does not know the nodes that are down.
     pub node_addr: Option<SocketAddr>,
-    /// The node that may have restored CRDTs which the other members lack. It outlasts the restore.
-    pub importer: Option<Holder>,
-    /// The node whose embedded stores the restore fills.
-    pub embedded: Option<Holder>,
-    /// Identifies the node that had the jobs of [`Record::embedded`], or is 0.
-    pub embedded_source: u64,
-    /// The node with the embedded jobs of an earlier restore that was not completed.
-    pub abandoned: Option<Holder>,
-    /// The [`Record::embedded_source`] of that restore.
-    pub abandoned_source: u64,
+    /// The disk that may have restored CRDTs which the other members lack. It outlasts the restore.
+    pub importer: Option<Disk>,
+    /// The disk whose embedded stores the restore fills.
+    pub embedded: Option<Disk>,
+    /// Identifies the node whose jobs the backup has, if they are restored to [`Record::embedded`]. Otherwise 0.
+    pub jobs_from: u64,
+    /// The disks with the embedded jobs of earlier restores that were not completed, by their [`Record::jobs_from`].
+    pub abandoned: BTreeMap<u64, Disk>,
     /// When the restore began, as a Unix time in microseconds.
     pub began_at: u64,
     /// When each kind of part was last restored, as a Unix time in microseconds. It outlasts the restore, because
@@ -113,16 +111,17 @@ impl Record {
         ];
         let listed = lists.into_iter().flat_map(|(name, all)| all.iter().map(move |it| (name, it)));
         let addr = self.node_addr.map(|it| it.to_string());
-        let with_source =
-            |holder: &Option<Holder>, source| Some(format!("{source} {}", holder.as_ref()?));
         let nodes = [
             ("node", self.node.clone()),
             ("addr", addr),
-            ("importer", self.importer.as_ref().map(Holder::to_string)),
-            ("embedded", with_source(&self.embedded, self.embedded_source)),
-            ("abandoned", with_source(&self.abandoned, self.abandoned_source)),
+            ("importer", self.importer.as_ref().map(Disk::to_string)),
+            ("embedded", self.embedded.as_ref().map(|it| format!("{} {it}", self.jobs_from))),
         ];
-        let nodes = nodes.iter().filter_map(|(name, node)| Some((*name, node.as_ref()?)));
+        let abandoned =
+            self.abandoned.iter().map(|(from, it)| ("abandoned", format!("{from} {it}")));
+        let nodes = nodes.into_iter().filter_map(|(name, node)| Some((name, node?)));
+        let nodes = Vec::from_iter(nodes.chain(abandoned));
+        let nodes = nodes.iter().map(|(name, node)| (*name, node));
         for (name, value) in single.into_iter().chain(listed).chain(nodes) {
             let value = value.replace(char::is_control, " ");
             writeln!(text, "{name} {value}").expect("a string accepts any write");
@@ -141,8 +140,8 @@ impl Record {
         let (mut lines, mut record) = (text.lines(), Self::default());
         lines.next().filter(|format| *format == FORMAT)?;
         let with_source = |value: &str| {
-            let (source, holder) = value.split_once(' ')?;
-            Some((source.parse().ok()?, Some(Holder::decode(holder)?)))
+            let (source, disk) = value.split_once(' ')?;
+            Some((source.parse::<u64>().ok()?, Disk::decode(disk)?))
         };
         for line in lines {
             let (name, value) = line.split_once(' ')?;
@@ -162,9 +161,12 @@ impl Record {
                 "merged" => record.merged.push(value.to_owned()),
                 "node" => record.node = Some(value.to_owned()),
                 "addr" => record.node_addr = Some(value.parse().ok()?),
-                "importer" => record.importer = Some(Holder::decode(value)?),
-                "embedded" => (record.embedded_source, record.embedded) = with_source(value)?,
-                "abandoned" => (record.abandoned_source, record.abandoned) = with_source(value)?,
+                "importer" => record.importer = Some(Disk::decode(value)?),
+                "embedded" => {
+                    let (from, disk) = with_source(value)?;
+                    (record.jobs_from, record.embedded) = (from, Some(disk));
+                }
+                "abandoned" => record.abandoned.extend([with_source(value)?]),
                 "restored" | "mark" => {
                     let (key, number) = value.split_once(' ')?;
                     let all =
@@ -180,18 +182,17 @@ impl Record {
     /// Returns the record that follows the end of this restore.
     #[must_use]
     pub fn ended(&self) -> Self {
-        let (abandoned, abandoned_source) = match self.embedded_source {
-            0 => (self.abandoned.clone(), self.abandoned_source),
-            source => (self.embedded.clone(), source),
-        };
+        let mut abandoned = self.abandoned.clone();
+        let unfinished = self.embedded.clone().filter(|_| self.jobs_from != 0);
+        abandoned.extend(unfinished.map(|it| (self.jobs_from, it)));
         let (importer, marks) = (self.importer.clone(), self.marks.clone());
-        Self { importer, abandoned, abandoned_source, marks, ..Self::default() }
+        Self { importer, abandoned, marks, ..Self::default() }
     }
 
     /// Notes that the embedded parts are complete. Another node may then restore the same jobs.
     pub fn complete_embedded(&mut self) {
-        self.abandoned.take_if(|_| self.abandoned_source == self.embedded_source);
-        (self.embedded, self.embedded_source) = (None, 0);
+        self.abandoned.remove(&self.jobs_from);
+        (self.embedded, self.jobs_from) = (None, 0);
     }
 
     /// Whether the background work of `part` must wait.
@@ -328,11 +329,10 @@ mod tests {
             held: Some(Selection::parse(Some("jobs"), None).unwrap()),
             node: Some("n1".to_owned()),
             node_addr: "10.0.0.1:7400".parse().ok(),
-            importer: Some(Holder { node: "n2".to_owned(), disk: 6 }),
-            embedded: Some(Holder { node: "n1".to_owned(), disk: 7 }),
-            embedded_source: 8,
-            abandoned: Some(Holder { node: "n3".to_owned(), disk: 1 }),
-            abandoned_source: 2,
+            importer: Some(Disk { node: "n2".to_owned(), id: 6 }),
+            embedded: Some(Disk { node: "n1".to_owned(), id: 7 }),
+            jobs_from: 8,
+            abandoned: [(2, Disk { node: "n3".to_owned(), id: 1 })].into(),
             began_at: 4,
             restored_at: [("jobs".to_owned(), 9)].into(),
             marks: [("jobs/used".to_owned(), 2)].into(),
@@ -345,6 +345,12 @@ mod tests {
                     only tables/a\nskip events/b\nselected events\nmerged keys\nheld jobs\nnode n1\naddr 10.0.0.1:7400\nimporter n2 6\n\
                     embedded 8 n1 7\nabandoned 2 n3 1\nrestored jobs 9\nmark jobs/used 2\n";
         assert_eq!((record().encode().as_str(), Record::decode(text)), (text, Some(record())));
+    }
+
+    #[test]
+    fn each_abandoned_restore_of_embedded_jobs_is_remembered() {
+        let ended = Record::decode(&record().ended().encode()).unwrap();
+        assert_eq!(Vec::from_iter(ended.abandoned.values().map(|it| &it.node)), ["n3", "n1"]);
     }
 
     #[tokio::test]

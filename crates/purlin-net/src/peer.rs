@@ -81,6 +81,7 @@ pub(crate) struct PeerInner {
     unclosed: AtomicUsize,
     reachability: Mutex<Reachability>,
     holds: AtomicUsize,
+    pub(crate) called_types: crate::rpc::CalledTypes,
     /// Whether the peer is held until it is removed.
     is_permanent: AtomicBool,
     /// Wakes the task that dials the control channel.
@@ -392,6 +393,7 @@ impl Peer {
             unclosed: AtomicUsize::new(0),
             reachability: Mutex::new(Reachability::Unknown),
             holds: AtomicUsize::new(0),
+            called_types: crate::rpc::CalledTypes::default(),
             is_permanent: AtomicBool::new(false),
             demand: Notify::new(),
             is_added: watch::Sender::new(is_added),

@@ -31,11 +31,16 @@
 //! Handlers that answer later from elsewhere (such as a mailbox) implement [`RawHandler`] and keep
 //! the [`Responder`].
 //!
+//! Each request and reply carries its shape, until the handler has confirmed that both nodes run the same executable. To
+//! know that, a process reads its executable once, when it first serves or calls one of your methods.
+//!
 //! # Spans
 //! A call has a span `call` on the caller and a span `handle_call` on the callee, at level debug
 //! with target `purlin::span`. Their fields are `peer`, `method`, `traceparent` if the call has a
 //! trace context, and on the caller `outcome`. Casts have no spans.
 
+mod build;
+mod checked;
 mod error;
 mod guarded;
 mod handlers;
@@ -59,7 +64,6 @@ use std::{
     convert::Infallible,
     fmt,
     future::Future,
-    marker::PhantomData,
     pin::Pin,
     sync::{
         Arc,
@@ -68,12 +72,12 @@ use std::{
     task::{Context, Poll},
 };
 
-use purlin_core::postcard;
 use purlin_core::{Clock, Deadline, NodeId};
 use purlin_guard::ServedCalls;
 use serde::{Serialize, de::DeserializeOwned};
 
 use self::{
+    checked::{Body, Form},
     handlers::{HandlerRunner, Handlers, TypedHandler},
     responder::{IncomingCalls, send_failure},
     span::CallSpan,
@@ -92,6 +96,9 @@ use crate::{
     transport::Transport,
 };
 
+pub(crate) use self::checked::CalledTypes;
+#[doc(hidden)]
+pub use self::checked::UnreadableCast;
 pub use self::{
     error::{CallError, Rejection, ServeError},
     handlers::{RawHandler, RawRequest, RpcContext},
@@ -177,10 +184,12 @@ impl Rpc {
         F: Fn(RpcContext, Q) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<R, Rejection>> + Send + 'static,
     {
-        let runner =
-            HandlerRunner { clock: Arc::clone(&self.0.clock), stats: Arc::clone(&self.0.stats) };
-        let typed = TypedHandler::<Q, R, F> { runner, guard: None, handler, types: PhantomData };
+        let typed = TypedHandler::new(self.runner(), None, method, handler);
         self.serve_raw(method.name(), Arc::new(typed))
+    }
+
+    fn runner(&self) -> HandlerRunner {
+        HandlerRunner { clock: Arc::clone(&self.0.clock), stats: Arc::clone(&self.0.stats) }
     }
 
     /// Hands requests for the method called `name` to `handler`, undecoded.
@@ -228,12 +237,19 @@ impl Rpc {
         Q: Serialize,
         R: DeserializeOwned,
     {
-        let reply = self
-            .send(peer, method.id(), Some(method.name()), options.into(), |payload| {
-                payload.encode(request)
-            })?
-            .await?;
-        postcard::from_bytes(&reply).map_err(|error| CallError::BadReply(error.to_string()))
+        checked::reply(method, &self.start(peer, method, request, options.into())?.await?)
+    }
+
+    #[inline]
+    fn start<Q: Serialize, R>(
+        &self,
+        peer: &Peer,
+        method: Method<Q, R>,
+        request: &Q,
+        options: CallOptions,
+    ) -> Result<PendingCall, CallError> {
+        let write = checked::request((peer, &self.0.stats), method, request);
+        self.send(peer, method.id(), Some(method.name()), options, write)
     }
 
     /// Sends a call whose request `write` encodes; the returned future resolves to the encoded
@@ -298,7 +314,8 @@ impl Rpc {
         message: &Q,
         options: CallOptions,
     ) -> Result<(), SendError> {
-        self.cast_raw(peer, method.id(), options, |payload| payload.encode(message))
+        let write = checked::request((peer, &self.0.stats), method, message);
+        self.cast_raw(peer, method.id(), options, write)
     }
 
     /// Like [`Rpc::cast`], with a message that `write` encodes.
@@ -348,8 +365,7 @@ impl Rpc {
     }
 
     /// Calls `method` on all `peers` concurrently and returns one outcome per peer, in their order.
-    /// The request is encoded once. Completes when all calls have ended, at the deadline at the
-    /// latest.
+    /// Completes when all calls have ended, at the deadline at the latest.
     ///
     /// # Cancel safety
     /// As [`Rpc::call`], for every peer.
@@ -365,27 +381,12 @@ impl Rpc {
         R: DeserializeOwned,
     {
         let options = options.into();
-        let mut body = Vec::new();
-        if let Err(error) = postcard::append(request, &mut body) {
-            let failed = || CallError::NotSent(SendError::Encode(error.to_string()));
-            return peers.iter().map(|peer| (peer.node().clone(), Err(failed()))).collect();
-        }
-        let calls: Vec<_> = peers
-            .iter()
-            .map(|peer| {
-                let call = self.send(peer, method.id(), Some(method.name()), options, |payload| {
-                    payload.put(&body)
-                });
-                (peer.node().clone(), call)
-            })
-            .collect();
+        let start = |peer: &Peer| (peer.node().clone(), self.start(peer, method, request, options));
+        let calls = Vec::from_iter(peers.iter().map(start));
         let mut outcomes = Vec::with_capacity(calls.len());
         for (node, call) in calls {
             let outcome = match call {
-                Ok(call) => call.await.and_then(|reply| {
-                    postcard::from_bytes(&reply)
-                        .map_err(|error| CallError::BadReply(error.to_string()))
-                }),
+                Ok(call) => call.await.and_then(|reply| checked::reply(method, &reply)),
                 Err(error) => Err(error),
             };
             outcomes.push((node, outcome));
@@ -439,7 +440,16 @@ impl Rpc {
             expired: self.0.outgoing.expired(),
             casts_refused: get(&counts.casts_refused),
             malformed: get(&counts.malformed),
+            unchecked: get(&counts.unchecked),
+            described: get(&counts.described),
         }
+    }
+
+    /// Describes the last cast that this node could not read, for ten minutes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unreadable_cast(&self) -> Option<String> {
+        self.0.stats.unreadable_cast.recent(self.0.clock.now())
     }
 
     /// Returns how this node's calls have ended, sorted by peer and method.
@@ -531,6 +541,9 @@ impl Service for RpcInner {
                     self.stats.cancelled.fetch_add(1, Ordering::Relaxed);
                 }
             }
+            Err(_) if let Some((method, theirs)) = wire::read_confirmation(frame.payload()) => {
+                frame.peer().0.called_types.confirm(method, theirs);
+            }
             Err(error) => {
                 self.stats.malformed.fetch_add(1, Ordering::Relaxed);
                 tracing::warn!(peer = %frame.peer().node(), %error, "malformed rpc message");
@@ -567,11 +580,15 @@ impl RpcInner {
         let received = if call.is_some() { calls_received } else { casts_received };
         received.fetch_add(1, Ordering::Relaxed);
         let (path, peer) = (frame.path(), frame.peer());
+        let typed = Body::new(frame.payload()[1], body);
         // Casts have no call number; their failures are sent with number zero.
         let number = call.map_or(CallId(0), |(call, _)| call);
         let Some(handler) = self.handlers.get(head.method) else {
             self.stats.unknown_method.fetch_add(1, Ordering::Relaxed);
             let text = format!("method {:?} has no handler on this node", head.method);
+            if call.is_none() && typed.form != Form::Unchecked {
+                self.stats.unreadable_cast.report(self.clock.now(), peer.name(), &text);
+            }
             return send_failure(path, number, FailureCode::NoMethod, &text);
         };
         if self.authorizer.has_policy() {
@@ -598,7 +615,8 @@ impl RpcInner {
         handler.on_request(RawRequest {
             peer,
             method: head.method,
-            body,
+            body: typed.postcard(),
+            typed,
             deadline: call.map(|(_, deadline)| deadline),
             trace: responder.as_ref().map_or(head.trace, |it| it.span.context_or(head.trace)),
             responder,

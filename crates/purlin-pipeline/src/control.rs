@@ -17,7 +17,7 @@ use crate::{PipelineError, Unanswered, error::Result, letters::REPLAY_WITHIN, pi
 
 /// Earlier releases give every new method under `purlin.` the grant of operations.
 pub(crate) const METHOD: &str = "purlin-pipelines.control";
-const CONTROL: Method<String, String> = Method::new(METHOD);
+const CONTROL: Method<String, String> = Method::internal(METHOD);
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// The time that a replay has for reading and deleting its letters.
 const REPLAY_MARGIN: Duration = Duration::from_secs(8);

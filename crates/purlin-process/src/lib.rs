@@ -70,7 +70,7 @@
 //! - [`system`]: all [`Processes`] of a node; [`registry`]: their names; [`introspect`]: listings
 //! - [`supervisor`]: restarting failed processes
 //! - [`visit`]: a closure as a message
-//! - [`remote`], [`address`]: the interface to processes on other nodes; `shape`: their messages between two releases
+//! - [`remote`], [`address`]: the interface to processes on other nodes
 //! - [`deploy`]: a test that finds an unsafe change of a type
 
 pub mod address;
@@ -91,7 +91,7 @@ pub mod process;
 pub mod registry;
 pub mod remote;
 #[doc(hidden)]
-pub mod shape;
+pub use purlin_shape as shape;
 mod small_map;
 pub mod supervisor;
 pub mod system;

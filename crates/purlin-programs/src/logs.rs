@@ -23,9 +23,9 @@ const REPLY_BYTES_MAX: u32 = 256 << 10;
 /// Maximum time that a read waits for a new line.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
-pub(crate) const READ: Method<ReadLog, LogRead> = Method::new("purlin.exec.log");
+pub(crate) const READ: Method<ReadLog, LogRead> = Method::internal("purlin.exec.log");
 /// Asks whether the named program is still running on the called node.
-pub(crate) const RUNS: Method<String, bool> = Method::new("purlin.exec.runs");
+pub(crate) const RUNS: Method<String, bool> = Method::internal("purlin.exec.runs");
 
 /// The logs of all programs on one node. Cheap to clone.
 #[derive(Clone)]

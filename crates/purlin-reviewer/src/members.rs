@@ -19,9 +19,9 @@ use crate::{REVIEW_FLUSH_TIMEOUT, Review, capability::WeakReviewer, measure};
 type Response = (Option<u64>, Vec<u8>);
 
 /// Returns the member's facts. The request is empty.
-const FACTS: Method<Vec<u8>, Response> = Method::new("purlin.review.facts");
+const FACTS: Method<Vec<u8>, Response> = Method::internal("purlin.review.facts");
 /// Merges the caller's records. Returns the result, or no bytes if it equals the request.
-const RECORDS: Method<Vec<u8>, Response> = Method::new("purlin.review.records");
+const RECORDS: Method<Vec<u8>, Response> = Method::internal("purlin.review.records");
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The deadline for calling all members. It allows for 191 members that time out.

@@ -39,7 +39,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The request is the window in seconds. The reply is JSON, so this release ignores fields that a later
 /// release adds.
-const ACTIVITY: Method<u32, Vec<u8>> = Method::new("purlin.activity");
+const ACTIVITY: Method<u32, Vec<u8>> = Method::internal("purlin.activity");
 
 /// What a node reports about itself.
 #[derive(Debug, Default, Serialize, Deserialize)]

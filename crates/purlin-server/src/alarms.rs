@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// The reply is JSON, so this release ignores fields that a later release adds.
-const ALARMS: Method<(), Vec<u8>> = Method::new("purlin.alarms");
+const ALARMS: Method<(), Vec<u8>> = Method::internal("purlin.alarms");
 
 /// The timeout for replies from other nodes.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -46,6 +46,7 @@ pub(crate) fn register_rpc(node: &Node) {
                 let local = host.alarms().await.into_iter().filter(|it| !it.is_cluster_wide);
                 alarms.extend(local.map(|alarm| report(&host.id().name, alarm)));
                 alarms.extend(host.cluster().into_iter().flat_map(flood_alarms));
+                alarms.extend(host.rpc().ok().and_then(cast_alarm));
             }
             Ok(serde_json::to_vec(&alarms).expect("alarms are plain data"))
         }
@@ -66,6 +67,7 @@ pub(crate) async fn everywhere(node: &Node) -> AlarmsReport {
     alarms.extend(own.into_iter().map(|alarm| report(&node.id().name, alarm)));
     alarms.extend(LocalChecks::of(node).alarms());
     alarms.extend(flood_alarms(node.cluster()));
+    alarms.extend(cast_alarm(node.rpc()));
     let mut unanswered = Vec::new();
     for (id, reply) in replies {
         match reply.ok().and_then(|bytes| serde_json::from_slice::<Vec<AlarmReport>>(&bytes).ok()) {
@@ -75,6 +77,12 @@ pub(crate) async fn everywhere(node: &Node) -> AlarmsReport {
     }
     alarms.sort_by(|a, b| (a.severity, &a.node, &a.text).cmp(&(b.severity, &b.node, &b.text)));
     AlarmsReport { node: node.id().name.to_string(), alarms, unanswered }
+}
+
+/// Reports a cast that an RPC method has dropped. [`LocalChecks`] cannot own the RPC service, which owns it.
+fn cast_alarm(rpc: &purlin_cluster::MembersRpc) -> Option<AlarmReport> {
+    let alarm = Alarm::warning("unreadable_cast", rpc.rpc().unreadable_cast()?);
+    Some(report(&rpc.cluster().node().name, alarm))
 }
 
 /// Returns the reasons why this node is not ready for new work, one sentence each.

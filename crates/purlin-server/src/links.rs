@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::shapes::{LinkReport, LinksReport, NodeLinks, PingReport};
 
-const PING: Method<(), ()> = Method::new("purlin.ping");
-const LINKS: Method<(), Vec<Link>> = Method::new("purlin.links");
+const PING: Method<(), ()> = Method::internal("purlin.ping");
+const LINKS: Method<(), Vec<Link>> = Method::internal("purlin.links");
 
 /// The timeout for members to report their links. A healthy member needs about a millisecond.
 const LINKS_WITHIN: Duration = Duration::from_secs(1);

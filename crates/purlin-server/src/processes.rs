@@ -22,7 +22,7 @@ const SUMMARY_WITHIN: Duration = Duration::from_millis(250);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The reply is JSON, so this release ignores fields that a later release adds.
-const PROCESSES: Method<ProcessQuery, Vec<u8>> = Method::new("purlin.processes");
+const PROCESSES: Method<ProcessQuery, Vec<u8>> = Method::internal("purlin.processes");
 
 /// A query for processes.
 #[derive(Debug, Clone, Serialize, Deserialize)]

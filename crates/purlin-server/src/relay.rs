@@ -45,13 +45,13 @@ pub(crate) use self::target::register_rpc;
 const PARAMETER: &str = "on_member";
 
 /// Appends to the upload with this number, or starts one. Returns its number.
-const UPLOAD: Method<(Option<u64>, Bytes), u64> = Method::new("purlin.relay.upload");
+const UPLOAD: Method<(Option<u64>, Bytes), u64> = Method::internal("purlin.relay.upload");
 /// Starts a request, and returns the start of its response.
-const START: Method<RelayedRequest, RelayedResponse> = Method::new("purlin.relay.start");
+const START: Method<RelayedRequest, RelayedResponse> = Method::internal("purlin.relay.start");
 /// Returns the next piece of the response with this number.
-const FETCH: Method<u64, Piece> = Method::new("purlin.relay.fetch");
+const FETCH: Method<u64, Piece> = Method::internal("purlin.relay.fetch");
 /// Discards the rest of the response with this number.
-const CLOSE: Method<u64, ()> = Method::new("purlin.relay.close");
+const CLOSE: Method<u64, ()> = Method::internal("purlin.relay.close");
 
 /// Longer than the longest wait that a route accepts. A client that disconnects ends the call.
 const START_WITHIN: Duration = Duration::from_secs(660);

@@ -28,7 +28,7 @@ use crate::{
 pub(crate) const METHOD: &str = "purlin-shards.survey";
 /// The request is the revision of the table that the node must open first, or 0. The reply is a [`Report`]
 /// as JSON, so that later releases can add fields.
-const SURVEY: Method<u64, Vec<u8>> = Method::new(METHOD);
+const SURVEY: Method<u64, Vec<u8>> = Method::internal(METHOD);
 const REPLY_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The longest time until a node that did not reply is asked again. It may run an older release.
 const ASK_AGAIN_MAX: Duration = Duration::from_secs(60);

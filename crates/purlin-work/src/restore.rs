@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use purlin_work_engine::{
-    Command, JobFilter, JobId, JobRef, JobView, Query, QueryResult, RefusalKind, jobs_in_backup,
-    kinds_in_backup,
+    Command, JobDetail, JobFilter, JobId, JobRef, JobView, Query, QueryResult, RefusalKind,
+    jobs_in_backup, kinds_in_backup, signalled_in_backup,
 };
 
 use crate::{Kind, Work, WorkError, adoption, store::StoreError};
@@ -179,6 +179,26 @@ impl Work {
         };
         let lookups =
             Vec::from_iter(jobs_in_backup(page).unwrap_or_default().into_iter().map(holder));
+        let found: Vec<_> = stream::iter(lookups).buffered(LOOKUPS_MAX).try_collect().await?;
+        Ok(found.into_iter().flatten().collect())
+    }
+
+    /// Lists the workflows of a loaded backup page that lack one of its signals, each with the reason. The store has kept its own
+    /// copy of them, because that has signals or steps which the backup lacks.
+    #[doc(hidden)]
+    #[purlin_macros::compiled_once]
+    pub async fn diverged_workflows(&self, page: &[u8]) -> Result<Vec<(JobId, String)>, WorkError> {
+        let compare = async |saved: JobDetail| {
+            let id = saved.job.id;
+            let QueryResult::Job(own) = self.store().query(&Query::Job(id.into())).await? else {
+                return Ok::<_, WorkError>(None);
+            };
+            Ok(saved.lacked_by(&own).map(|lacked| {
+                let advice = "send the missing signals with new keys, or restore into a new cluster";
+                (id, format!("the cluster's workflow has its own signals or steps, and lacks {lacked}: {advice}"))
+            }))
+        };
+        let lookups = Vec::from_iter(signalled_in_backup(page).into_iter().map(compare));
         let found: Vec<_> = stream::iter(lookups).buffered(LOOKUPS_MAX).try_collect().await?;
         Ok(found.into_iter().flatten().collect())
     }

@@ -14,7 +14,7 @@ use purlin_net::{CallError, Method};
 use super::{Gateway, WITHIN};
 
 /// Asks a gateway whether its cell has joined a federation.
-pub(super) const JOINED: Method<(), bool> = Method::new("purlin-cells.joined");
+pub(super) const JOINED: Method<(), bool> = Method::internal("purlin-cells.joined");
 
 /// The gateway owns the federation's Raft service, so a strong reference would be a cycle.
 pub(super) struct Hooks(pub(super) Weak<Gateway>);

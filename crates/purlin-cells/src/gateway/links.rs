@@ -18,7 +18,7 @@ pub(super) type Names = BTreeSet<NodeName>;
 pub(super) type Usable = BTreeMap<NodeName, Links>;
 
 /// Returns [`Gateway::links_if_usable`]. Releases before 0.1.3 reject it.
-pub(super) const LINKS: Method<(), Option<Links>> = Method::new("purlin-cells.links");
+pub(super) const LINKS: Method<(), Option<Links>> = Method::internal("purlin-cells.links");
 
 /// The gateways to which one gateway has no direct link.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

@@ -19,7 +19,7 @@ use super::Gateway;
 use crate::config::{gateway_name, node_of};
 
 /// Returns a gateway's log of the global group, and whether that gateway is about to stop.
-pub(super) const VOTE: Method<(), (Option<Replica>, bool)> = Method::new("purlin-cells.vote");
+pub(super) const VOTE: Method<(), (Option<Replica>, bool)> = Method::internal("purlin-cells.vote");
 const REPLY_WITHIN: Duration = Duration::from_secs(3);
 /// No hold can be made while the cell's `main` has no majority.
 const HOLDS_WITHIN: Duration = Duration::from_secs(1);

@@ -12,7 +12,7 @@ use crate::{
     protocol::{AGENT_LABEL, Phase, Probe, millis, shorten},
 };
 
-pub(super) const ECHO: Method<(), ()> = Method::new("purlin.echo");
+pub(super) const ECHO: Method<(), ()> = Method::internal("purlin.echo");
 const INTERVAL: Duration = Duration::from_millis(250);
 const ERROR_BYTES_MAX: usize = 90;
 

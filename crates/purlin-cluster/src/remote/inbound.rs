@@ -342,8 +342,8 @@ impl Inner {
         if matches!(error, CallError::NoProcess(_)) {
             route.send_no_process(process);
         } else if let CallError::Undecodable { .. } | CallError::UnknownMessage { .. } = error {
-            let text = format!("a cast from {} was dropped: {error}", route.path.node().name);
-            *self.unreadable_cast.lock() = Some((self.transport.clock().now(), text));
+            let now = self.transport.clock().now();
+            self.unreadable_cast.report(now, &route.path.node().name, error);
         }
         tracing::debug!(peer = %route.path.node(), %process, %error, "a cast was refused");
     }

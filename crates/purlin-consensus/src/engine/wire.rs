@@ -27,29 +27,29 @@ use super::{
 };
 
 /// Entries, heartbeats and the commit index.
-pub(crate) const APPEND: Method<(), ()> = Method::new("raft.append");
+pub(crate) const APPEND: Method<(), ()> = Method::internal("raft.append");
 /// Vote and pre-vote requests.
-pub(crate) const VOTE: Method<(), ()> = Method::new("raft.vote");
+pub(crate) const VOTE: Method<(), ()> = Method::internal("raft.vote");
 /// A leadership transfer.
-pub(crate) const TRANSFER: Method<(), ()> = Method::new("raft.transfer");
+pub(crate) const TRANSFER: Method<(), ()> = Method::internal("raft.transfer");
 /// A snapshot chunk.
-pub(crate) const SNAPSHOT: Method<(), ()> = Method::new("raft.snapshot");
+pub(crate) const SNAPSHOT: Method<(), ()> = Method::internal("raft.snapshot");
 /// A chunk of the rows that belong to a snapshot of a machine on disk.
-pub(crate) const ROWS: Method<(), ()> = Method::new("raft.rows");
+pub(crate) const ROWS: Method<(), ()> = Method::internal("raft.rows");
 /// Asks whether a member has voted in a later term.
-pub(crate) const CONFIRM: Method<(), ()> = Method::new("raft.confirm");
+pub(crate) const CONFIRM: Method<(), ()> = Method::internal("raft.confirm");
 
 /// Asks a member to describe its log.
-pub(crate) const IDENTIFY: Method<(), ()> = Method::new("raft.identify");
+pub(crate) const IDENTIFY: Method<(), ()> = Method::internal("raft.identify");
 /// Asks a non-member to open a log, because it is about to be added.
-pub(crate) const INVITE: Method<(), ()> = Method::new("raft.invite");
+pub(crate) const INVITE: Method<(), ()> = Method::internal("raft.invite");
 
 /// Notifies the receiver of a manual recovery that it missed.
-pub(crate) const EPOCH: Method<(), ()> = Method::new("raft.epoch");
+pub(crate) const EPOCH: Method<(), ()> = Method::internal("raft.epoch");
 /// Notifies the receiver that the group has ended.
-pub(crate) const ENDED: Method<(), ()> = Method::new("raft.ended");
+pub(crate) const ENDED: Method<(), ()> = Method::internal("raft.ended");
 /// Reports the known committed index of each member's log.
-pub(crate) const WATERMARKS: Method<(), ()> = Method::new("raft.account");
+pub(crate) const WATERMARKS: Method<(), ()> = Method::internal("raft.account");
 
 /// Follows the entries of a request for a [`Lease::Short`]. Earlier releases refuse it.
 const SHORT_LEASE: u8 = 1;

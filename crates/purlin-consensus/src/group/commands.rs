@@ -39,10 +39,10 @@ const WATCH_AFTER: Duration = Duration::from_millis(100);
 const DISK_FULL_RETRY_WINDOW: Duration = Duration::from_secs(1);
 
 /// Commands forwarded to the leader.
-pub(crate) const PROPOSE: Method<(), ()> = Method::new("raft.propose");
+pub(crate) const PROPOSE: Method<(), ()> = Method::internal("raft.propose");
 
 /// Requests a turn for a low-priority command.
-pub(crate) const TURN: Method<(), ()> = Method::new("raft.turn");
+pub(crate) const TURN: Method<(), ()> = Method::internal("raft.turn");
 
 /// The result of a forwarded command.
 #[derive(Debug, Serialize, Deserialize)]

@@ -25,10 +25,10 @@ const ELIGIBILITY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Asks a node that uses the group whether it can take a vote. Release 0.1.2 checks only its disk.
 /// A request with a size also reserves that much space, and a refusal then follows the reply.
-pub(crate) const ELIGIBLE: Method<(), ()> = Method::new("raft.room");
+pub(crate) const ELIGIBLE: Method<(), ()> = Method::internal("raft.room");
 
 /// Asks a member for the highest machine version that it supports.
-pub(crate) const SUPPORTED: Method<(), ()> = Method::new("raft.supported");
+pub(crate) const SUPPORTED: Method<(), ()> = Method::internal("raft.supported");
 
 /// Timeout for asking all members which version they support.
 const SUPPORTED_TIMEOUT: Duration = Duration::from_secs(2);

@@ -17,10 +17,10 @@ use crate::{
 };
 
 /// Asks the leader for the index that a linearizable read must see.
-pub(crate) const READ_INDEX: Method<(), ()> = Method::new("raft.read_index");
+pub(crate) const READ_INDEX: Method<(), ()> = Method::internal("raft.read_index");
 
 /// Queries from nodes that have no replica of the machine.
-pub(crate) const QUERY: Method<(), ()> = Method::new("raft.question");
+pub(crate) const QUERY: Method<(), ()> = Method::internal("raft.question");
 
 /// How long a member holds a long poll that has nothing new to report.
 pub(super) const LONG_POLL_MAX: Duration = Duration::from_secs(10);

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The RPC method for management requests.
-pub(super) const MANAGE: Method<(), ()> = Method::new("raft.manage");
+pub(super) const MANAGE: Method<(), ()> = Method::internal("raft.manage");
 
 /// How long a draining node waits for a leadership transfer. On timeout the others hold an
 /// election.

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The id of a cut, and the request. Releases before 0.1.3 lack the method.
-pub(super) const CUT: Method<(u64, Request), Reply> = Method::new("raft.cut");
+pub(super) const CUT: Method<(u64, Request), Reply> = Method::internal("raft.cut");
 /// A node forgets a cut whose coordinator has sent nothing for this long.
 pub(super) const LEASE: Duration = Duration::from_secs(30);
 /// How long a leader waits for a majority to confirm it.

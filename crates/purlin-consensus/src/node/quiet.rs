@@ -24,11 +24,11 @@ use crate::{
 };
 
 /// A node heartbeat, which covers all quiet groups that the sender leads.
-const NODE_HEARTBEAT: Method<(), ()> = Method::new("raft.beat");
+const NODE_HEARTBEAT: Method<(), ()> = Method::internal("raft.beat");
 /// An offer to make groups quiet.
-const OFFER_QUIET: Method<(), ()> = Method::new("raft.silence");
+const OFFER_QUIET: Method<(), ()> = Method::internal("raft.silence");
 /// Asks a leader to wake its groups shared with the sender, as they disagree on which are quiet.
-const WAKE: Method<(), ()> = Method::new("raft.speak");
+const WAKE: Method<(), ()> = Method::internal("raft.speak");
 
 /// Number of heartbeat intervals between idle checks. A used group goes quiet after five checks, or
 /// a few seconds, so that an occasional writer need not wake it each time (a guess).

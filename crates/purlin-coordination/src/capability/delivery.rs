@@ -18,7 +18,7 @@ use purlin_pubsub::{PubSub, Publication, PublishError};
 use serde::{Deserialize, Serialize};
 
 /// Delivers a message to the subscribers on the called node.
-const DELIVER: Method<Message, ()> = Method::new("purlin.mail");
+const DELIVER: Method<Message, ()> = Method::internal("purlin.mail");
 /// How long one attempt waits for subscribers with full queues. A retry delivers a duplicate to the
 /// other subscribers.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);

@@ -11,7 +11,7 @@ use purlin_net::rpc::{CallError, CallOptions, Method, ServeError};
 use tokio::task::AbortHandle;
 
 /// Returns `raft.voters` of the called node.
-pub(super) const VOTERS: Method<(), BTreeSet<NodeName>> = Method::new("purlin.voters");
+pub(super) const VOTERS: Method<(), BTreeSet<NodeName>> = Method::internal("purlin.voters");
 
 /// Delay before retrying a node that did not reply.
 const RETRY_DELAY: Duration = Duration::from_secs(10);

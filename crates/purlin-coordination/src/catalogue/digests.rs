@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) const DIGEST_METHOD: &str = "purlin-catalogue.digest";
 /// The request names a group. The reply has the node's release, and its last digest.
-const DIGEST: Method<String, (String, Option<Digest>)> = Method::new(DIGEST_METHOD);
+const DIGEST: Method<String, (String, Option<Digest>)> = Method::internal(DIGEST_METHOD);
 /// Two releases may encode one state differently.
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
 const REPLY_WITHIN: Duration = Duration::from_secs(2);

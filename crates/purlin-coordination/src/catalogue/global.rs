@@ -18,10 +18,10 @@ pub const GLOBAL: &str = "global";
 
 pub(crate) const TOLERANCE_METHOD: &str = "purlin-catalogue.global";
 /// See [`GlobalGroup::tolerance`].
-const TOLERANCE: Method<(), (bool, Option<usize>)> = Method::new(TOLERANCE_METHOD);
+const TOLERANCE: Method<(), (bool, Option<usize>)> = Method::internal(TOLERANCE_METHOD);
 pub(crate) const NEED_METHOD: &str = "purlin-catalogue.global_need";
 /// See [`GlobalGroup::need`].
-const NEED: Method<NodeName, Option<String>> = Method::new(NEED_METHOD);
+const NEED: Method<NodeName, Option<String>> = Method::internal(NEED_METHOD);
 /// A gateway first asks the gateways of other cells.
 const REPLY_WITHIN: Duration = Duration::from_secs(5);
 

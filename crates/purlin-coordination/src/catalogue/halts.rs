@@ -13,7 +13,7 @@ use super::Catalogue;
 
 pub(crate) const CONTINUES_METHOD: &str = "purlin-catalogue.continues";
 /// Asks whether a voter has applied this entry of this group, and is not halted.
-const CONTINUES: Method<(String, u64), bool> = Method::new(CONTINUES_METHOD);
+const CONTINUES: Method<(String, u64), bool> = Method::internal(CONTINUES_METHOD);
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 const REPLY_WITHIN: Duration = Duration::from_secs(1);
 /// The pause before the second of two checks, because the status of a machine can lag behind that of its log.

@@ -21,7 +21,7 @@ use super::{
 };
 
 pub(crate) const FITNESS_METHOD: &str = "purlin-catalogue.fitness";
-const FITNESS: Method<(), Fitness> = Method::new(FITNESS_METHOD);
+const FITNESS: Method<(), Fitness> = Method::internal(FITNESS_METHOD);
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 const REPLY_WITHIN: Duration = Duration::from_millis(500);
 const TRANSFER_WITHIN: Duration = Duration::from_secs(3);

@@ -12,7 +12,7 @@ use super::{Catalogue, MAIN, Survey, plan::Names, survey::SURVEY_WITHIN};
 
 pub(crate) const LINKS_METHOD: &str = "purlin-catalogue.links";
 /// Lists those of the named nodes that do not reply to the receiver in time. With the flag, it calls only the voters of its groups.
-const LINKS: Method<(Names, bool, Duration), Names> = Method::new(LINKS_METHOD);
+const LINKS: Method<(Names, bool, Duration), Names> = Method::internal(LINKS_METHOD);
 
 fn voters(replica: &Replica) -> impl Iterator<Item = &NodeName> {
     replica.voters.iter().flatten().map(|(voter, ..)| voter)

@@ -52,7 +52,7 @@ impl Mark {
 
 impl Catalogue {
     /// Asks whether a node is draining or about to. Older releases reject it.
-    pub const WILL_DRAIN: Method<(), bool> = Method::new("purlin.will_drain");
+    pub const WILL_DRAIN: Method<(), bool> = Method::internal("purlin.will_drain");
 
     /// Reads the marks linearizably.
     ///

@@ -14,7 +14,7 @@ use super::{
 };
 
 pub(crate) const SPACE_METHOD: &str = "purlin-catalogue.space";
-const SPACE: Method<String, Space> = Method::new(SPACE_METHOD);
+const SPACE: Method<String, Space> = Method::internal(SPACE_METHOD);
 /// Longer than a round of the autopilot.
 const REFUSAL_SHOWN_FOR: Duration = Duration::from_secs(10);
 

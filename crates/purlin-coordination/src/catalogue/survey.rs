@@ -19,10 +19,10 @@ pub(crate) const SURVEY_METHOD: &str = "purlin-catalogue.survey";
 pub(crate) const RECOVER_METHOD: &str = "purlin-catalogue.recover";
 /// The request names the groups, or none for all. The reply says whether the node has a copy of the
 /// catalogue, and has its replicas and the records of its copy.
-const SURVEY: Method<Vec<String>, Report> = Method::new(SURVEY_METHOD);
+const SURVEY: Method<Vec<String>, Report> = Method::internal(SURVEY_METHOD);
 /// See `Raft::recover_all`. The request also has the time of the recovery, and without groups it only
 /// announces that. The reply has the error of each group that was not recovered.
-const RECOVER: Method<(u64, RecoveryParts), Failures> = Method::new(RECOVER_METHOD);
+const RECOVER: Method<(u64, RecoveryParts), Failures> = Method::internal(RECOVER_METHOD);
 pub(super) const SURVEY_WITHIN: Duration = Duration::from_secs(2);
 const READ_WITHIN: Duration = Duration::from_secs(1);
 const RECOVER_WITHIN: Duration = Duration::from_secs(300);

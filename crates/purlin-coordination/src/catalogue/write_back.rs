@@ -12,7 +12,7 @@ use super::Catalogue;
 
 pub(crate) const WRITE_BACK_METHOD: &str = "purlin-catalogue.write-back";
 /// The request names one group, or none for all. The reply says whether `main` now has what the receiver knows.
-const WRITE_BACK: Method<Option<String>, bool> = Method::new(WRITE_BACK_METHOD);
+const WRITE_BACK: Method<Option<String>, bool> = Method::internal(WRITE_BACK_METHOD);
 const ATTEMPTS: u32 = 3;
 const WRITE_WITHIN: Duration = Duration::from_secs(2);
 const REPLY_WITHIN: Duration = Duration::from_secs(3);

@@ -9,7 +9,7 @@ pub enum Mark {
     Used,
     /// That member has an HTTP server, through which an operator can restore the store or accept its loss.
     Restorable,
-    /// When the operator last accepted the loss of the tables, or forgot a member. For a disk, how often its node was forgotten.
+    /// When the operator last accepted the loss of the tables.
     Lost,
     /// Gets the value of [`Mark::Lost`] once the tables exist again.
     Replaced,
@@ -19,9 +19,11 @@ pub enum Mark {
     Failover,
     /// When the last restore of the part ended.
     Restored,
-    /// Gets the value of [`Mark::Lost`] when a forgotten [`Holder`](super::Holder) runs again.
+    /// When the operator last forgot a member. For a [`Disk`](super::Disk), how often its node was forgotten.
+    Forgotten,
+    /// Gets the value of [`Mark::Forgotten`] when a forgotten [`Disk`](super::Disk) runs again.
     Returned,
-    /// Another node has restored the data of a [`Holder`](super::Holder) again.
+    /// Another node has restored the data of a [`Disk`](super::Disk) again.
     Discarded,
 }
 
@@ -36,6 +38,7 @@ impl Mark {
             Self::Timeline => "timeline",
             Self::Failover => "failover",
             Self::Restored => "restored",
+            Self::Forgotten => "forgotten",
             Self::Returned => "returned",
             Self::Discarded => "discarded",
         };

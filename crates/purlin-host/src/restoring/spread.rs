@@ -16,7 +16,7 @@ use crate::{BoxError, Host, WeakHost, node::Stage};
 
 pub(crate) const METHOD: &str = "purlin.restore";
 /// Sends a record, and returns the receiver's, which is at least as new.
-pub(super) const EXCHANGE: Method<String, String> = Method::new(METHOD);
+pub(super) const EXCHANGE: Method<String, String> = Method::internal(METHOD);
 const FILE: &str = "restore";
 pub(super) const CALL_WITHIN: Duration = Duration::from_secs(3);
 const JOIN_WITHIN: Duration = Duration::from_secs(10);

@@ -22,7 +22,7 @@ use crate::{BoxError, Host, known_members};
 
 pub(crate) const METHOD: &str = "purlin.restore.stop";
 /// Replies with the receiver's record, once it has ended the requests of its command and refuses further ones.
-const STOP: Method<(), String> = Method::new(METHOD);
+const STOP: Method<(), String> = Method::internal(METHOD);
 /// How long a takeover waits for the requests of the earlier command.
 const STOP_WITHIN: Duration = Duration::from_secs(15);
 /// How long a node that was frozen may need to reach a member again.
@@ -124,7 +124,7 @@ impl Host {
         let (Ok(data), Ok(cluster)) = (self.data_dir(), self.cluster()) else { return Vec::new() };
         let (view, mut names) = (cluster.view(), known_members::names(data));
         let is_forgotten = |name: &NodeName| {
-            self.restoring().mark(&member_part(name.as_str()), Mark::Lost)
+            self.restoring().mark(&member_part(name.as_str()), Mark::Forgotten)
                 >= Some(self.id().incarnation.0 * 1_000)
         };
         names.retain(|name| view.get(name).is_none() && !is_forgotten(name));
@@ -140,7 +140,7 @@ impl Host {
         let was_unmet = self.unmet_members().iter().any(|it| it.as_str() == name);
         if was_unmet {
             let now_ms = self.clock().wall().as_millis().max(self.id().incarnation.0);
-            self.raise_marks(&member_part(name), vec![(Mark::Lost, now_ms * 1_000)]).await;
+            self.raise_marks(&member_part(name), vec![(Mark::Forgotten, now_ms * 1_000)]).await;
         }
         let without_node = || {
             let mut record = self.restoring().0.record.borrow().clone();

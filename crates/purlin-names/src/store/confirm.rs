@@ -24,7 +24,7 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 const SPARE_CALLS: usize = 8;
 
 /// Asks whether all writes of an incarnation, up to a sequence number, have been received.
-const SEEN: Method<(NodeTag, u64), bool> = Method::new("dist.seen");
+const SEEN: Method<(NodeTag, u64), bool> = Method::internal("dist.seen");
 
 /// The nodes that must confirm a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

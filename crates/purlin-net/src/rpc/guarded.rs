@@ -1,13 +1,12 @@
 //! Handlers and calls under a guard.
 
-use std::{marker::PhantomData, sync::Arc};
+use std::sync::Arc;
 
 use purlin_guard::Guard;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    CallError, CallOptions, Method, Rejection, Rpc, RpcContext, ServeError,
-    handlers::{HandlerRunner, TypedHandler},
+    CallError, CallOptions, Method, Rejection, Rpc, RpcContext, ServeError, handlers::TypedHandler,
 };
 use crate::peer::Peer;
 
@@ -32,10 +31,7 @@ impl Rpc {
         Fut: Future<Output = Result<R, Rejection>> + Send + 'static,
     {
         guard.warn_if_repeating();
-        let runner =
-            HandlerRunner { clock: Arc::clone(&self.0.clock), stats: Arc::clone(&self.0.stats) };
-        let guard = Some(guard.clone());
-        let typed = TypedHandler::<Q, R, F> { runner, guard, handler, types: PhantomData };
+        let typed = TypedHandler::new(self.runner(), Some(guard.clone()), method, handler);
         self.serve_raw(method.name(), Arc::new(typed))
     }
 

@@ -13,13 +13,14 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use purlin_core::postcard;
 use purlin_core::{Clock, Deadline, NodeId, TraceContext, error::panic_message};
 use purlin_guard::{Completion, Guard, Permit};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::oneshot;
 
 use super::{
+    Method,
+    checked::{self, Body, Form},
     error::{Rejection, ServeError},
     responder::{Responder, send_failure},
     stats::{Counts, MethodLoad},
@@ -59,6 +60,7 @@ pub struct RawRequest<'a, 'b> {
     /// The handle for sending the reply; `None` for casts.
     pub responder: Option<Responder>,
     pub(crate) frame: &'a mut Incoming<'b>,
+    pub(crate) typed: Body<'a>,
 }
 
 impl RawRequest<'_, '_> {
@@ -175,10 +177,31 @@ impl Handlers {
 
 /// Adapts a typed handler: decodes the request, runs the handler and encodes the reply.
 pub(crate) struct TypedHandler<Q, R, F> {
-    pub(crate) runner: HandlerRunner,
-    pub(crate) guard: Option<Guard>,
-    pub(crate) handler: F,
-    pub(crate) types: PhantomData<fn(Q) -> R>,
+    runner: HandlerRunner,
+    guard: Option<Guard>,
+    handler: F,
+    method: Served,
+    types: PhantomData<fn(Q) -> R>,
+}
+
+/// The name of a typed handler's method, and the fingerprint of its types.
+#[derive(Clone, Copy)]
+struct Served {
+    name: &'static str,
+    fingerprint: u64,
+}
+
+impl<Q, R, F> TypedHandler<Q, R, F> {
+    pub(super) fn new(
+        runner: HandlerRunner,
+        guard: Option<Guard>,
+        method: Method<Q, R>,
+        handler: F,
+    ) -> Self {
+        let fingerprint = method.types().map_or(0, checked::fingerprint);
+        let method = Served { name: method.name(), fingerprint };
+        Self { runner, guard, handler, method, types: PhantomData }
+    }
 }
 
 impl<Q, R, F, Fut> RawHandler for TypedHandler<Q, R, F>
@@ -189,8 +212,8 @@ where
     Fut: Future<Output = Result<R, Rejection>> + Send + 'static,
 {
     fn on_request(&self, request: RawRequest<'_, '_>) {
-        self.runner.run(request, self.guard.as_ref(), &|context, body| {
-            Ok(Box::pin((self.handler)(context, postcard::from_bytes(body)?)))
+        self.runner.run(request, self.method, self.guard.as_ref(), &|context, body| {
+            Ok(Box::pin((self.handler)(context, body.read()?)))
         });
     }
 
@@ -203,6 +226,7 @@ where
 struct Admitted {
     responder: Option<Responder>,
     permit: Option<Permit>,
+    form: Form,
 }
 
 impl Admitted {
@@ -238,7 +262,9 @@ impl<R: Serialize, F: Future<Output = Result<R, Rejection>> + Send> HandlerFutur
             result.as_ref().map_or_else(Rejection::completion, |_| Completion::Success);
         match (request.finish(completion), result) {
             // `reply` counts a failed send and notifies the caller where possible.
-            (Some(responder), Ok(reply)) => drop(responder.reply(|payload| payload.encode(&reply))),
+            (Some(responder), Ok(reply)) => drop(responder.reply(|payload| {
+                payload.append(|out| checked::write(&reply, request.form, out).map(drop));
+            })),
             (Some(responder), Err(rejection)) => responder.reject(&rejection),
             (None, _) => {}
         }
@@ -247,7 +273,7 @@ impl<R: Serialize, F: Future<Output = Result<R, Rejection>> + Send> HandlerFutur
 }
 
 type Running = Pin<Box<dyn HandlerFuture>>;
-type StartHandler<'a> = &'a dyn Fn(RpcContext, &[u8]) -> postcard::Result<Running>;
+type StartHandler<'a> = &'a dyn Fn(RpcContext, Body<'_>) -> Result<Running, purlin_shape::Error>;
 
 /// Runs handlers: catches their panics, and stops them when the caller cancels or times out.
 #[derive(Clone)]
@@ -257,8 +283,15 @@ pub(crate) struct HandlerRunner {
 }
 
 impl HandlerRunner {
-    fn run(&self, request: RawRequest<'_, '_>, guard: Option<&Guard>, start: StartHandler<'_>) {
-        let RawRequest { peer, body, mut deadline, trace, responder, frame, .. } = request;
+    fn run(
+        &self,
+        request: RawRequest<'_, '_>,
+        served: Served,
+        guard: Option<&Guard>,
+        start: StartHandler<'_>,
+    ) {
+        let RawRequest { peer, method, typed, mut deadline, trace, responder, frame, .. } = request;
+        let body = typed.compare(served.fingerprint, method, frame.path());
         let refuse = |responder: Option<Responder>, code, text: String| match responder {
             Some(responder) => responder.fail(code, &text),
             None => send_failure(frame.path(), CallId(0), code, &text),
@@ -270,14 +303,18 @@ impl HandlerRunner {
         if let (Some(guard), Some(deadline)) = (guard, &mut deadline) {
             deadline.at = deadline.at.min(self.clock.now() + guard.attempt_timeout());
         }
-        let mut request = Admitted { responder, permit };
+        let mut request = Admitted { responder, permit, form: body.form };
         let context = RpcContext { from: peer.node().clone(), deadline, trace };
         let mut running = match catch_unwind(AssertUnwindSafe(|| start(context, body))) {
             Ok(Ok(running)) => running,
             Ok(Err(error)) => {
                 self.stats.undecodable.fetch_add(1, Ordering::Relaxed);
                 let responder = request.finish(Completion::Cancelled);
-                return refuse(responder, FailureCode::Undecodable, error.to_string());
+                let why = format!("{}: {error}", served.name);
+                if responder.is_none() && body.form != Form::Unchecked {
+                    self.stats.unreadable_cast.report(self.clock.now(), peer.name(), &why);
+                }
+                return refuse(responder, FailureCode::Undecodable, why);
             }
             Err(panic) => return self.on_panic(&*panic, &mut request),
         };

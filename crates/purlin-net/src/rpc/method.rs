@@ -7,14 +7,14 @@ use purlin_core::TraceContext;
 use super::wire::MethodId;
 use crate::channel::{ChannelId, PartitionKey};
 
-/// A named operation with its request and reply types. Both sides must use the same types for the
-/// name.
+/// A named operation with its request and reply types.
 ///
-/// [`Rpc`](super::Rpc) reads them by position, so another release can get another value without an error. Give a changed
-/// method a new name, and list its types in `deploy::check`. The calls of a `#[purlin::server]` are checked.
+/// Two releases of a program may have different types for it. Fields and variants are matched by name, and a value that would
+/// change is refused. The guide's page "Change a type" lists what each edit does.
 pub struct Method<Q, R> {
     name: &'static str,
     id: MethodId,
+    is_internal: bool,
     types: PhantomData<fn(Q) -> R>,
 }
 
@@ -22,7 +22,20 @@ impl<Q, R> Method<Q, R> {
     /// The method called `name`, by convention `area.verb`.
     #[must_use]
     pub const fn new(name: &'static str) -> Self {
-        Self { name, id: MethodId::of(name), types: PhantomData }
+        Self { name, id: MethodId::of(name), is_internal: false, types: PhantomData }
+    }
+
+    /// A method of Purlin's own crates. Its values are read by position, so a release may only append fields.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn internal(name: &'static str) -> Self {
+        Self { is_internal: true, ..Self::new(name) }
+    }
+
+    /// Returns the names of the types, unless they are not checked.
+    #[inline]
+    pub(super) fn types(self) -> Option<&'static str> {
+        (!self.is_internal).then(std::any::type_name::<(Q, R)>)
     }
 
     /// The method's name.

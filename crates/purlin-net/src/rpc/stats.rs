@@ -20,6 +20,9 @@ pub(crate) struct Counts {
     pub(crate) cancelled: AtomicU64,
     pub(crate) casts_refused: AtomicU64,
     pub(crate) malformed: AtomicU64,
+    pub(crate) unchecked: AtomicU64,
+    pub(crate) described: AtomicU64,
+    pub(crate) unreadable_cast: super::UnreadableCast,
 }
 
 /// The use of the handler pool, which all methods of a node share.
@@ -86,6 +89,10 @@ pub struct RpcStats {
     pub casts_refused: u64,
     /// Malformed messages, which were dropped.
     pub malformed: u64,
+    /// Calls and casts sent to release 0.1.2 or earlier, which does not check their types.
+    pub unchecked: u64,
+    /// Calls and casts sent with their shape, because the receiver has not confirmed that it runs the same executable.
+    pub described: u64,
 }
 
 impl RpcStats {
@@ -106,6 +113,8 @@ impl RpcStats {
             ("purlin_net_rpc_expired_total", self.expired),
             ("purlin_net_rpc_casts_refused_total", self.casts_refused),
             ("purlin_net_rpc_malformed_total", self.malformed),
+            ("purlin_net_rpc_unchecked_total", self.unchecked),
+            ("purlin_net_rpc_described_total", self.described),
         ] {
             metrics::counter!(name).absolute(value);
         }

@@ -6,6 +6,7 @@
 //! reply   | 3 | call (8) | body
 //! failure | 4 | call (8) | code | text
 //! cancel  | 5 | call (8)
+//! confirm | 6 | method (8) | fingerprint (8)
 //! ```
 
 use std::{fmt, time::Duration};
@@ -19,6 +20,12 @@ use crate::{frame::ServiceId, payload::PayloadBuf};
 pub const RPC: ServiceId = ServiceId(1);
 
 const CANCEL: u8 = 5;
+const CONFIRMATION: u8 = 6;
+
+/// The flag of a request whose sender reads a reply by names.
+pub(crate) const CHECKED: u8 = 2;
+/// The flag of a request or cast whose body ends with its shape and the fingerprint of its types.
+pub(crate) const DESCRIBED: u8 = 4;
 
 /// A method's number on the wire: a hash of its name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -147,6 +154,19 @@ pub(crate) fn failure(payload: &mut PayloadBuf<'_>, call: u64, code: FailureCode
 pub(crate) fn cancel(payload: &mut PayloadBuf<'_>, call: u64) {
     payload.put_u8(CANCEL);
     payload.put(&call.to_le_bytes());
+}
+
+/// Writes that the handler of `method` has the types with `fingerprint`. Only a described request causes it.
+pub(crate) fn confirmation(payload: &mut PayloadBuf<'_>, method: MethodId, fingerprint: u64) {
+    payload.put_u8(CONFIRMATION);
+    payload.put(&method.0.to_le_bytes());
+    payload.put(&fingerprint.to_le_bytes());
+}
+
+/// Reads the result of [`confirmation`]. It is no [`Message`], because released programs match all variants of that.
+pub(crate) fn read_confirmation(payload: &[u8]) -> Option<(MethodId, u64)> {
+    let (method, rest) = number(payload.strip_prefix(&[CONFIRMATION])?)?;
+    Some((MethodId(method), number(rest)?.0))
 }
 
 /// A message of the call protocol, borrowed from its frame.

@@ -8,6 +8,7 @@ mod bad_peers;
 mod channels;
 mod credentials;
 mod datagrams;
+mod deploys;
 mod fuzz_decoders;
 mod history;
 mod killed;

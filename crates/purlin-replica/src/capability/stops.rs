@@ -21,7 +21,7 @@ use crate::sync::Delivery;
 
 pub(super) const METHOD: &str = "purlin-replica.need";
 /// The request names the node that is to stop. Earlier releases reject it.
-const NEED: Method<NodeName, Reply> = Method::new(METHOD);
+const NEED: Method<NodeName, Reply> = Method::internal(METHOD);
 /// Above [`GREETED_WITHIN`], and below the time for an objection to a drain.
 const REPLY_WITHIN: Duration = Duration::from_secs(3);
 

@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 use bytes::Bytes;
 use purlin::{
     Node,
-    host::restoring::{self, Holder, Record},
+    host::restoring::{self, Disk, Record},
 };
 use purlin_core::Advice;
 use purlin_replica::{ExportedEntry, ReplicaSet, StateError};
@@ -47,10 +47,9 @@ pub(super) async fn write(
         return import(ReplicaSet::import, node, set, entries, replace, report).await;
     };
     let batch = format!("value {} and its batch", first.key.escape_ascii());
-    let me = node.host().as_holder().await.map_err(state::not_recorded)?;
+    let me = node.host().disk().await.map_err(state::not_recorded)?;
     let absent = record.importer.clone().filter(|it| is_down(node, &it.node));
-    if let Some(Holder { node: other, .. }) = absent.as_ref().filter(|it| !record.is_forgotten(it))
-    {
+    if let Some(Disk { node: other, .. }) = absent.as_ref().filter(|it| !record.is_forgotten(it)) {
         let why = format!(
             "{other} is down and may have restored them, so counters and texts could double: start {other}, or run `purlin forget {other}` and wipe its disk"
         );

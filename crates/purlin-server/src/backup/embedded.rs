@@ -3,7 +3,7 @@
 use purlin::{
     Node,
     host::{
-        restoring::{Holder, Record},
+        restoring::{Disk, Record},
         selection::{Selection, matches},
     },
 };
@@ -16,7 +16,7 @@ use super::{contents::JOBS, format::BackupSummary, import::refusal, members::is_
 pub(super) struct Embedded<'a> {
     node: &'a Node,
     /// This node, unless the restore has no embedded part.
-    me: Option<Holder>,
+    me: Option<Disk>,
     /// Identifies the node that has taken the backup, whose other backups have the same jobs. 0 without embedded jobs.
     source: u64,
     pub(super) parts: Selection,
@@ -62,7 +62,7 @@ impl<'a> Embedded<'a> {
         let has_jobs = only.iter().any(|it| it == JOBS);
         let me = match only.is_empty() {
             true => None,
-            false => Some(node.host().as_holder().await.map_err(state::not_recorded)?),
+            false => Some(node.host().disk().await.map_err(state::not_recorded)?),
         };
         let parts = Selection { only, skip: selection.skip.clone() };
         let source = Fnv1a::hash(format!("{} {}", summary.cluster, summary.node).as_bytes());
@@ -75,15 +75,15 @@ impl<'a> Embedded<'a> {
         &self,
         record: &'r Record,
         continues: bool,
-    ) -> Result<Option<&'r Holder>, Problem> {
+    ) -> Result<Option<&'r Disk>, Problem> {
         let earlier = match continues {
             true => record.embedded.as_ref(),
-            false => record.abandoned.as_ref().filter(|_| record.abandoned_source == self.source),
+            false => record.abandoned.get(&self.source),
         };
         let earlier = earlier.filter(|it| Some(*it) != self.me.as_ref());
-        let Some(holder @ Holder { node: other, .. }) = earlier else { return Ok(None) };
+        let Some(disk @ Disk { node: other, .. }) = earlier else { return Ok(None) };
         let is_lost = other == self.node.id().name.as_str()
-            || (record.is_forgotten(holder) && is_down(self.node, other));
+            || (record.is_forgotten(disk) && is_down(self.node, other));
         let detail = match (is_lost, &self.me) {
             (true, Some(_)) => return Ok(earlier),
             (true, None) => format!(
@@ -101,6 +101,6 @@ impl<'a> Embedded<'a> {
     /// Makes this node the one with the embedded parts, after [`Embedded::check`] has passed.
     pub(super) fn claim(&self, record: &mut Record) {
         let Some(me) = &self.me else { return };
-        (record.embedded, record.embedded_source) = (Some(me.clone()), self.source);
+        (record.embedded, record.jobs_from) = (Some(me.clone()), self.source);
     }
 }

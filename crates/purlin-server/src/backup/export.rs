@@ -73,8 +73,8 @@ impl Snapshot {
         snapshot.records.extend(live.take_omissions().into_iter().map(Record::from));
         (snapshot.summary.only, snapshot.summary.skip) = (only, skip);
         if !groups::has_main(node) || !super::embedded::kinds(node, &snapshot.summary).is_empty() {
-            let holder = node.host().as_holder().await.ok();
-            snapshot.summary.disk = holder.map(|it| format!("{:016x}", it.disk));
+            let disk = node.host().disk().await.ok();
+            snapshot.summary.disk = disk.map(|it| format!("{:016x}", it.id));
         }
         if [CRDTS, FLAGS].iter().any(|it| snapshot.source.selection.has(it)) {
             let absent = super::members::absent_half(node, &Vec::new()).unwrap_or_default();

@@ -24,7 +24,7 @@ use super::{
 };
 
 /// Replies once the member has stored the retention of its settings.
-const STORE_RETENTION: Method<(), ()> = Method::new("purlin.backup.job-retention");
+const STORE_RETENTION: Method<(), ()> = Method::internal("purlin.backup.job-retention");
 const STORE_RETENTION_WITHIN: Duration = Duration::from_secs(15);
 
 /// Registers the RPC handler for the restore of another node.
@@ -163,6 +163,9 @@ pub(super) async fn write(node: &Node, page: &[u8]) -> Result<Vec<(String, Strin
     };
     if let Some(why) = refusal {
         missing.extend(missing_jobs(work, &page, why).await.map_err(work_problem)?);
+    } else if has_jobs && is_cut {
+        let diverged = work.diverged_workflows(&page).await.map_err(work_problem)?;
+        missing.extend(diverged.into_iter().map(|(id, why)| (format!("job {id}"), why)));
     }
     if is_first && has_jobs {
         Box::pin(work.skip_enqueued_ticks()).await.map_err(work_problem)?;

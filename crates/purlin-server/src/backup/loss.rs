@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use super::{format::BackupSummary, state};
 
 /// Returns the member's stores in PostgreSQL that it has not found lost.
-const KEPT: Method<(), Vec<String>> = Method::new("purlin.backup.kept-stores");
+const KEPT: Method<(), Vec<String>> = Method::internal("purlin.backup.kept-stores");
 const PROBE_WITHIN: Duration = Duration::from_secs(5);
 /// The time for the requests that began before a restore to fail. They must not reach the new tables.
 const REQUESTS_END_WITHIN: Duration = Duration::from_secs(2);

@@ -25,7 +25,7 @@ use super::{
 use crate::host::has_capability;
 
 /// Returns the names of the member's capabilities that a backup holds. Older releases reject it.
-const PARTS: Method<(), Vec<String>> = Method::new("purlin.backup.parts");
+const PARTS: Method<(), Vec<String>> = Method::internal("purlin.backup.parts");
 
 /// Counts as a capability, because only a node with this setting can read the part `jobs/outbox`.
 const OUTBOX_URL: &str = "work.outbox_url_file";

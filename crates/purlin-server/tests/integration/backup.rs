@@ -6,7 +6,7 @@ use bytes::Bytes;
 use purlin::{
     Node,
     host::{
-        restoring::{Holder, Record},
+        restoring::{Disk, Record},
         selection::Selection,
     },
     net::{ChannelId, FaultRule, fault::Lane},
@@ -101,8 +101,8 @@ async fn a_counter_is_not_restored_without_a_majority_of_the_members() {
     assert_counter_waits_for_n2(2, None, "do not answer: n2").await;
 }
 
-fn holder(node: &str) -> Holder {
-    Holder { node: node.to_owned(), ..Holder::default() }
+fn disk(node: &str) -> Disk {
+    Disk { node: node.to_owned(), ..Disk::default() }
 }
 
 async fn assert_counter_waits_for_n2(nodes: usize, importer: Option<&str>, refusal: &str) {
@@ -111,7 +111,7 @@ async fn assert_counter_waits_for_n2(nodes: usize, importer: Option<&str>, refus
     node.crdt().add("visits", 7).unwrap();
     let backup = Backup::parse(send(node, Method::GET, "/v1/backup", Bytes::new()).await).unwrap();
     node.crdt().remove("visits").unwrap();
-    let interrupted = Record { importer: importer.map(holder), ..restore_of("crdts") };
+    let interrupted = Record { importer: importer.map(disk), ..restore_of("crdts") };
     node.host().record_restore(interrupted).await.unwrap();
     let repeat = async || {
         let report = send(node, Method::POST, "/v1/restore/records", backup.data[0].clone()).await;
@@ -162,7 +162,7 @@ async fn a_restore_waits_for_a_node_that_no_member_knows_until_it_is_forgotten()
     let node = &cluster.nodes[&1];
     node.crdt().add("visits", 7).unwrap();
     let backup = Backup::parse(send(node, Method::GET, "/v1/backup", Bytes::new()).await).unwrap();
-    let (serving, importer) = (Some("n9".to_owned()), Some(holder("n9")));
+    let (serving, importer) = (Some("n9".to_owned()), Some(disk("n9")));
     let interrupted = Record { node: serving, importer, ..restore_of("crdts") };
     node.host().record_restore(interrupted).await.unwrap();
     let refusals = async || {

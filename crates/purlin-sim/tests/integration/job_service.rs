@@ -193,17 +193,21 @@ fn a_restore_publishes_no_ending_again() {
     let count = async |node: Node| {
         let (jobs, mut endings) =
             (node.jobs(), node.pubsub().subscribe("purlin/jobs/mail/cancelled").unwrap());
-        let end_jobs = async |count| {
-            jobs.enqueue_all((0..count).map(|_| jobs.job("mail", &()))).await.unwrap();
+        // Endings arrive in order, so a repeated one would precede that of the later job.
+        let mut received = Vec::new();
+        let mut end_jobs = async |count| {
+            let ids = jobs.enqueue_all((0..count).map(|_| jobs.job("mail", &()))).await.unwrap();
             jobs.cancel_all(JobFilter::default()).await.unwrap();
-            tokio::time::sleep(secs(5)).await;
+            for _ in ids {
+                received.push(endings.recv().await.unwrap().payload().to_vec());
+            }
         };
         end_jobs(JOBS).await;
         let restored_at = [("jobs".to_owned(), node.clock().wall().as_millis() * 1_000)].into();
         node.host().record_restore(Record { restored_at, ..Record::default() }).await.unwrap();
         end_jobs(1).await;
         end_jobs(1).await;
-        endings.recv_many(&mut Vec::new(), 2 * JOBS).await
+        std::collections::BTreeSet::from_iter(received).len()
     };
     assert_eq!(world.on("a", count).unwrap(), JOBS + 2);
 }

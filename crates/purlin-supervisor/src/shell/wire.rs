@@ -75,17 +75,18 @@ pub(crate) enum StartAtError {
 
 pub(super) type StartResult = Result<(HlcTimestamp, Placement), StartRejection>;
 
-const START: Method<WireStart, StartResult> = Method::new("supervisor.start");
+const START: Method<WireStart, StartResult> = Method::internal("supervisor.start");
 /// As [`START`], for a slow node that declined the child when no other node started it.
-const START_IF_SLOW: Method<WireStart, StartResult> = Method::new("supervisor.start_if_slow");
+const START_IF_SLOW: Method<WireStart, StartResult> = Method::internal("supervisor.start_if_slow");
 pub(crate) const STOP: Method<(String, String, HlcTimestamp), bool> =
-    Method::new("supervisor.stop");
+    Method::internal("supervisor.stop");
 /// Asks whether the called node has this version of the child's spec, or a later one.
 pub(super) const HAS_SPEC: Method<(String, String, HlcTimestamp), (NodeId, bool)> =
-    Method::new("supervisor.knows");
+    Method::internal("supervisor.knows");
 /// Asks for the called node's version of the child's spec.
-const VERSION: Method<(String, String), Option<HlcTimestamp>> = Method::new("supervisor.version");
-pub(crate) const MOVE: Method<(String, String, NodeId), bool> = Method::new("supervisor.move");
+const VERSION: Method<(String, String), Option<HlcTimestamp>> =
+    Method::internal("supervisor.version");
+pub(crate) const MOVE: Method<(String, String, NodeId), bool> = Method::internal("supervisor.move");
 
 impl Service {
     /// Asks `node` to start the child.

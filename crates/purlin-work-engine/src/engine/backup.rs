@@ -14,7 +14,8 @@ use super::{
     validate,
 };
 use crate::{
-    Command, JobId, JobState, JobView, KindSpec, Query, QueryResult, QueueSettings, Refusal,
+    Command, JobDetail, JobId, JobState, JobView, KindSpec, Query, QueryResult, QueueSettings,
+    Refusal,
     RefusalKind::{Conflict, Invalid},
     Reply,
     cbor::encode,
@@ -199,23 +200,6 @@ impl Command {
         let Header { now, last_token, .. } = decode(page).ok().filter(|it| it.is_first)?.header;
         let elapsed_us = now_ms.saturating_sub(now.wall_ms).saturating_mul(1_000);
         Some(Self::raise_tokens(last_token.saturating_add(TOKEN_MARGIN).saturating_add(elapsed_us)))
-    }
-}
-
-impl Job {
-    /// Whether `own` is an unfinished workflow that lacks signals or steps of this copy, and has none that this copy lacks.
-    fn is_ahead_of(&self, own: &Self) -> bool {
-        let generation = |job: &Self| job.flow.as_ref().map_or(0, |it| it.generation);
-        let progress = |job: &Self| {
-            let signals = job.flow.as_ref().map_or(0, |it| it.last_signal);
-            let (is_cancelled, has_ended) = (job.cancel_requested(), job.is_ended_workflow());
-            [signals, job.journal().len() as u64, is_cancelled.into(), has_ended.into()]
-        };
-        let (saved, kept) = (progress(self), progress(own));
-        let has_more = saved != kept && saved.iter().zip(&kept).all(|(saved, kept)| saved >= kept);
-        own.workflow
-            && !own.state.is_ended()
-            && (generation(self), has_more) > (generation(own), false)
     }
 }
 
@@ -418,6 +402,23 @@ pub fn jobs_in_backup(page: &[u8]) -> std::result::Result<Vec<JobView>, Refusal>
         ..JobView::default()
     };
     Ok(decode(page)?.jobs.into_iter().map(view).collect())
+}
+
+/// Lists the workflows of a backup page that have received a signal, for [`JobDetail::lacked_by`].
+#[doc(hidden)]
+#[must_use]
+pub fn signalled_in_backup(page: &[u8]) -> Vec<JobDetail> {
+    let detail = |SavedJob { job, .. }| {
+        let flow = job.flow.filter(|it| it.last_signal > 0)?;
+        let job = JobView { id: job.id, generation: flow.generation, ..JobView::default() };
+        Some(JobDetail {
+            job,
+            journal: flow.journal,
+            signals: flow.signals,
+            ..JobDetail::default()
+        })
+    };
+    decode(page).map(|it| it.jobs).unwrap_or_default().into_iter().filter_map(detail).collect()
 }
 
 /// Lists the registered kinds that had unfinished jobs at a backup. Only the first page has them,

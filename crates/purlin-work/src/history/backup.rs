@@ -130,9 +130,33 @@ impl HistoryPart {
         if self.work.store().name() != "postgres" {
             return Box::pin(self.write_rows(pages)).await;
         }
+        let mut workflows = pages.clone();
+        workflows.retain(|it| self.is_merged() && Command::has_workflow(it));
         let replies = self.load(pages).await.map_err(|it| unavailable(&it))?;
-        let refusal = replies.into_iter().find_map(|reply| reply.into_result().err());
-        refusal.map_or(Ok(()), |it| Err(BackupError::Refused(it.message)))
+        self.check_loaded(replies, &workflows).await
+    }
+
+    fn is_merged(&self) -> bool {
+        self.work.inner.restoring.is_merged(crate::backup::PART)
+    }
+
+    /// Fails if the store has refused a load, or if its own copy of one of `workflows` lacks a signal.
+    async fn check_loaded(
+        &self,
+        replies: Vec<Reply>,
+        workflows: &[ByteVec],
+    ) -> Result<(), BackupError> {
+        if let Some(refusal) = replies.into_iter().find_map(|reply| reply.into_result().err()) {
+            return Err(BackupError::Refused(refusal.message));
+        }
+        for page in workflows {
+            let diverged = self.work.diverged_workflows(page).await;
+            let mut diverged = diverged.map_err(|it| BackupError::Unavailable(it.to_string()))?;
+            if let Some((id, why)) = diverged.pop() {
+                return Err(BackupError::Refused(format!("job {id}: {why}")));
+            }
+        }
+        Ok(())
     }
 
     /// Writes the jobs that the store lacks. Refuses all if a different job has the id of one.
@@ -144,23 +168,38 @@ impl HistoryPart {
         let jobs = pages.into_iter().map(|page| record_of(page, status.retention));
         let checks = Vec::from_iter(jobs.map(async |job| {
             let job = job?;
-            self.lacks(&job.detail.job).await.map(|lacks| lacks.then_some(job))
+            self.own_copy(&job.detail.job).await.map(|own| (job, own))
         }));
         let jobs: Vec<_> = stream::iter(checks).buffered(LOOKUPS_MAX).try_collect().await?;
-        let (jobs, now) = (Vec::from_iter(jobs.into_iter().flatten()), self.work.clock().wall());
-        self.history.rows.put(&jobs, now.as_millis()).await.map_err(|it| unavailable(&it))
+        let (mut missing, mut workflows) = (Vec::new(), Vec::new());
+        for (job, own) in jobs {
+            match own {
+                None => missing.push(job),
+                Some(own) if own.workflow && !own.state.is_ended() => workflows.extend(job.page),
+                Some(_) => {}
+            }
+        }
+        let now = self.work.clock().wall();
+        self.history.rows.put(&missing, now.as_millis()).await.map_err(|it| unavailable(&it))?;
+        // The engine replaces a workflow that is behind its ended copy.
+        let mut replies = Vec::new();
+        for page in workflows.iter().cloned() {
+            let loaded = self.work.load_backup(vec![Command::LoadBackup { page }]).await;
+            replies.extend(loaded.map_err(|it| unavailable(&it))?);
+        }
+        self.check_loaded(replies, &workflows).await
     }
 
-    async fn lacks(&self, saved: &JobView) -> Result<bool, BackupError> {
-        if !self.work.inner.restoring.is_merged(crate::backup::PART) {
-            return Ok(true);
+    async fn own_copy(&self, saved: &JobView) -> Result<Option<JobView>, BackupError> {
+        if !self.is_merged() {
+            return Ok(None);
         }
         match self.work.find(saved.id.into()).await.map_err(|it| unavailable(&it))? {
             Some(own) if !is_same(&own, saved) => Err(BackupError::Refused(format!(
                 "a different job has id {}: restore into a cluster without jobs",
                 saved.id
             ))),
-            own => Ok(own.is_none()),
+            own => Ok(own),
         }
     }
 }

@@ -19,7 +19,7 @@ use super::{Inner, Node};
 const SERVICE: ServiceId = ServiceId(15);
 
 /// Waits until a field of a key is on the member's disk. The reply says whether it is.
-const CONFIRM: Method<(String, String), bool> = Method::new("purlin.access.confirm");
+const CONFIRM: Method<(String, String), bool> = Method::internal("purlin.access.confirm");
 const CONFIRM_WITHIN: Duration = Duration::from_secs(3);
 const PROBE_WITHIN: Duration = Duration::from_secs(4);
 const POLL_EVERY: Duration = Duration::from_millis(5);

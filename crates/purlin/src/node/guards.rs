@@ -23,9 +23,9 @@ use self::{
 };
 use super::{Inner, Node};
 
-const SNAPSHOTS: Method<(), Vec<GuardSnapshot>> = Method::new("purlin.guard.snapshots");
+const SNAPSHOTS: Method<(), Vec<GuardSnapshot>> = Method::internal("purlin.guard.snapshots");
 /// Returns the name, share and demand of each cluster-wide rate limit.
-const RATES: Method<(), Vec<(String, f64, f64)>> = Method::new("purlin.guard.rates");
+const RATES: Method<(), Vec<(String, f64, f64)>> = Method::internal("purlin.guard.rates");
 
 /// The pause between two divisions of the rates, and the timeout of their queries.
 const ROUND: Duration = Duration::from_secs(1);

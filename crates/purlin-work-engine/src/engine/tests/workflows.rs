@@ -205,6 +205,40 @@ fn a_restore_replaces_only_the_workflows_that_lack_a_part_of_the_backup() {
 }
 
 #[test]
+fn a_workflow_with_its_own_signal_is_kept_and_names_the_one_that_it_lacks() {
+    let (mut original, mut copy) = (Driver::new(), Driver::new());
+    let id = original.start(order());
+    let restore = |from: &Driver, to: &mut Driver| {
+        to.ok(Command::LoadRequests { replies: Vec::new() });
+        for page in backup(&from.engine) {
+            to.ok(page);
+        }
+    };
+    restore(&original, &mut copy);
+    copy.ok(signal(id, "refund"));
+    original.ok(signal(id, "approved"));
+    original.record(id, vec![done("a")]).unwrap();
+
+    restore(&original, &mut copy);
+    assert_eq!(copy.detail(id).signals[0].name, "refund");
+    let lacked = |copy: &Driver| original.detail(id).lacked_by(&copy.detail(id));
+    assert_eq!(lacked(&copy).as_deref(), Some(r#"the signal "approved""#));
+    copy.ok(signal(id, "approved"));
+    assert_eq!(lacked(&copy), None);
+}
+
+#[test]
+fn a_signal_that_an_encrypted_workflow_has_consumed_is_not_missing() {
+    let mut d = Driver::new();
+    let id = d.start(order());
+    d.ok(signal(id, "approved"));
+    let saved = d.detail(id);
+    let (kind, output) = (EntryKind::Signal, Some(r#"{"$encrypted":"1.a.b"}"#.into()));
+    d.record(id, vec![JournalEntry { kind, output, signal: Some(1), ..done("approved") }]).unwrap();
+    assert_eq!(saved.lacked_by(&d.detail(id)), None);
+}
+
+#[test]
 fn a_retry_keeps_the_journal_only_of_a_parked_workflow() {
     for (ending, steps) in [(Ending::Park { reason: "refund failed".into() }, 1), (discard(), 0)] {
         let mut d = Driver::new();

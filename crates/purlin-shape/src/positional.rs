@@ -4,7 +4,7 @@
 use purlin_core::postcard;
 use serde::{Deserialize, Serialize, ser};
 
-use crate::shape::{
+use crate::{
     Error,
     named::{DEPTH_MAX, Token},
     tree::{Node, NodeId, Shape},

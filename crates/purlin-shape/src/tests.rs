@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use purlin_core::postcard;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::shape::*;
+use crate::*;
 
 trait Value: Serialize + DeserializeOwned + 'static {}
 impl<T: Serialize + DeserializeOwned + 'static> Value for T {}
@@ -33,7 +33,7 @@ fn assert_refused<R: Value + Debug>(value: &impl Value, text: &str) {
     assert!(error.contains(text), "{error}");
 }
 
-/// Checks postcard, its translation and the tokens. Another reply makes the fingerprints differ.
+/// Checks postcard, its translation, the tokens and the traced shape. Another reply makes the fingerprints differ.
 #[track_caller]
 fn assert_survives<T: Value + Debug + PartialEq>(value: &T) {
     assert_eq!(send::<T>(value).as_ref(), Ok(value));
@@ -42,6 +42,9 @@ fn assert_survives<T: Value + Debug + PartialEq>(value: &T) {
     let mut tokens = Vec::new();
     write_reply(value, ReplyForm::Names, &mut tokens).unwrap();
     assert_eq!(read_reply::<T>(&tokens).as_ref(), Ok(value));
+    if let Ok(traced) = portable::with_names(value) {
+        assert_eq!(portable::read_by_names::<T>(&traced).as_ref(), Ok(value));
+    }
 }
 
 macro_rules! types {
@@ -299,4 +302,19 @@ fn a_portable_value_is_read_by_names_and_begins_with_its_postcard() {
         assert_eq!(portable::read(&bytes, beside), Ok(new));
         assert!(portable::read::<Role>(&bytes, beside).is_err());
     }
+}
+
+#[test]
+fn the_names_of_a_long_list_take_the_space_of_one_element() {
+    let overhead = |len| {
+        let value = vec![(transfer(), Role::Guest); len];
+        portable::with_names(&value).unwrap().len() - postcard::to_vec(&value).unwrap().len()
+    };
+    assert_eq!(overhead(10_000), overhead(1));
+}
+
+#[test]
+fn a_list_whose_elements_differ_in_kind_keeps_its_values() {
+    types! { #[serde(untagged)] enum Either { Number(u32), Text(String) } }
+    assert_survives(&vec![Either::Number(1), Either::Text("a".into())]);
 }

@@ -5,7 +5,7 @@
 //! fields and variants by their names, and fails if that would lose or change a value. Decision 26 has the reasons.
 //!
 //! In reading order:
-//! - `tree`: the description of a type; `probe`: obtains it from `Deserialize`; `compare`: finds conflicts
+//! - `tree`: the description of a type; `probe`: obtains it from `Deserialize`; `trace`: from one value; `compare`: finds conflicts
 //! - `positional`: postcard, and its translation to names; `named`: the encoding with names
 //! - `signature`: the shapes that this process knows; `trailer`: writes and reads a value with its fingerprint
 //! - `portable`: the same with the whole description; `stored`: with the description apart
@@ -14,13 +14,15 @@ mod compare;
 mod named;
 pub mod portable;
 mod positional;
-pub(crate) mod probe;
+pub mod probe;
 mod signature;
 pub mod stored;
 #[cfg(test)]
 mod tests;
+mod trace;
 mod trailer;
-pub(crate) mod tree;
+#[expect(missing_docs, reason = "most variants are the kinds of serde")]
+pub mod tree;
 
 use purlin_core::postcard;
 use std::fmt;

@@ -5,7 +5,7 @@
 use purlin_core::{Fnv1a, postcard};
 use serde::de::DeserializeOwned;
 
-use crate::shape::{
+use crate::{
     Error, Signature, Trailer,
     trailer::{self, HAS_POSTCARD, HAS_TOKENS},
     tree::{Member, Node, NodeId, Shape},

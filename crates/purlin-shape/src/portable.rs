@@ -5,9 +5,10 @@
 use purlin_core::postcard;
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::shape::{
+use crate::{
     Error, Signature, Trailer, named,
     positional::{add_names, write_postcard},
+    trace,
     trailer::{HAS_POSTCARD, HAS_SIGNATURE, HAS_TOKENS},
 };
 
@@ -34,13 +35,16 @@ pub fn is_plain(bytes: &[u8], own: &Signature) -> bool {
     Trailer::of(bytes).and_then(|it| it.part(HAS_SIGNATURE, bytes)) == Some(own.encoded())
 }
 
-/// Returns the postcard of `value`, followed by the value with its names.
+/// Returns the postcard of `value`, followed by the shape of that value. If it has none, the value with its names follows.
 ///
 /// # Errors
 /// Postcard cannot encode the value.
 pub fn with_names<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, Error> {
     let mut bytes = Vec::new();
     postcard::append(value, &mut bytes)?;
+    if let Some(shape) = trace::shape_of(value) {
+        return Ok(with_signature(bytes, &postcard::to_vec(&shape)?));
+    }
     let postcard_bytes = bytes.len();
     named::write(value, &mut bytes)?;
     Trailer { fingerprint: 0, postcard_bytes, form: HAS_TOKENS }.write(&mut bytes, 0);
@@ -53,6 +57,24 @@ pub fn with_names<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, Error> {
 /// # Errors
 /// The value would lose or change a part.
 pub fn read<T: DeserializeOwned>(bytes: &[u8], beside: Option<&[u8]>) -> Result<T, Error> {
+    read_unless(bytes, beside, |it| it == Signature::of::<T, ()>().encoded())
+}
+
+/// As [`read`], for a reader that does not probe its type.
+///
+/// # Errors
+/// As [`read`].
+#[inline]
+pub fn read_by_names<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
+    read_unless(bytes, None, |_| false)
+}
+
+#[inline]
+fn read_unless<T: DeserializeOwned>(
+    bytes: &[u8],
+    beside: Option<&[u8]>,
+    is_own: fn(&[u8]) -> bool,
+) -> Result<T, Error> {
     let (postcard, signature) = match Trailer::of(bytes) {
         None => (bytes, beside),
         Some(trailer) => match trailer.part(HAS_TOKENS, bytes) {
@@ -60,7 +82,7 @@ pub fn read<T: DeserializeOwned>(bytes: &[u8], beside: Option<&[u8]>) -> Result<
             None => (&bytes[..trailer.postcard_bytes], trailer.part(HAS_SIGNATURE, bytes)),
         },
     };
-    match signature.filter(|it| *it != Signature::of::<T, ()>().encoded()) {
+    match signature.filter(|it| !is_own(it)) {
         None => Ok(postcard::from_bytes(postcard)?),
         Some(other) => named::read(&add_names(&postcard::from_bytes(other)?, postcard)?),
     }

@@ -8,7 +8,7 @@ use serde::de::{
 };
 
 use super::{DEPTH_MAX, Token, dropped};
-use crate::shape::{
+use crate::{
     Error,
     positional::left_over,
     tree::{Names, split},

@@ -9,7 +9,7 @@ use purlin_core::Fnv1a;
 use purlin_core::postcard;
 use serde::de::DeserializeOwned;
 
-use crate::shape::{probe::shape_of, tree::Shape};
+use crate::{probe::shape_of, tree::Shape};
 
 /// The limit of the encoded signatures that other nodes have sent. Beyond it, their values of other types are refused.
 const FOREIGN_BYTES_MAX: usize = 8 << 20;

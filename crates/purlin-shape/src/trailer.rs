@@ -10,7 +10,7 @@
 use purlin_core::postcard;
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::shape::{
+use crate::{
     Error, Signature, compare, named,
     positional::{add_names, left_over, write_postcard},
 };

@@ -11,7 +11,7 @@ use purlin_core::postcard;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::{reader::read, writer::write};
-use crate::shape::Error;
+use crate::Error;
 
 /// The deepest nesting that is read, so that no input overflows the stack.
 pub(crate) const DEPTH_MAX: usize = 128;

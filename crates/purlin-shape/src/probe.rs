@@ -14,7 +14,7 @@ use std::{
 use serde::de::DeserializeOwned;
 
 use self::deserializer::{Probe, SAMPLES};
-use crate::shape::tree::{Member, Names, Node, NodeId, Shape};
+use crate::tree::{Member, Names, Node, NodeId, Shape};
 
 const DEPTH_MAX: usize = 64;
 const NODES_MAX: usize = 20_000;
@@ -65,7 +65,8 @@ struct Explorer {
 }
 
 /// Returns the shape of `T`, and whether its values must be sent with names because a part of the shape is unknown.
-pub(crate) fn shape_of<T: DeserializeOwned>() -> (Shape, bool) {
+#[must_use]
+pub fn shape_of<T: DeserializeOwned>() -> (Shape, bool) {
     explore(|probe| drop(T::deserialize(probe)))
 }
 

@@ -9,16 +9,16 @@ const ALIAS: char = '\0';
 
 /// Nodes send this type and its parts to each other, so add variants at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Shape {
+pub struct Shape {
     /// The first is the type itself. Each other struct, enum and container is listed once, so a type may contain itself.
-    pub(crate) nodes: Vec<Node>,
+    pub nodes: Vec<Node>,
 }
 
 /// An index into [`Shape::nodes`].
-pub(crate) type NodeId = usize;
+pub type NodeId = usize;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Node {
+pub enum Node {
     /// The type asks the data for its kind, or the probe has not reached it.
     Unknown,
     Unit,
@@ -41,29 +41,31 @@ pub(crate) enum Node {
 
 /// A field or a variant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Member {
-    pub(crate) names: Names,
-    pub(crate) node: NodeId,
+pub struct Member {
+    pub names: Names,
+    pub node: NodeId,
     /// Whether the field has a default.
-    pub(crate) is_optional: bool,
+    pub is_optional: bool,
 }
 
 /// The name of a member, with its aliases.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Names(pub(crate) String);
+pub struct Names(pub String);
 
 impl Names {
-    pub(crate) fn of(names: &[&str]) -> Self {
+    #[must_use]
+    pub fn of(names: &[&str]) -> Self {
         Self(names.join(ALIAS.encode_utf8(&mut [0; 4])))
     }
 
-    pub(crate) fn overlaps(&self, other: &Self) -> bool {
+    #[must_use]
+    pub fn overlaps(&self, other: &Self) -> bool {
         split(&self.0).any(|name| split(&other.0).any(|it| it == name))
     }
 }
 
 /// Lists the names in the text of [`Names`].
-pub(crate) fn split(names: &str) -> impl Iterator<Item = &str> {
+pub fn split(names: &str) -> impl Iterator<Item = &str> {
     names.split(ALIAS)
 }
 
@@ -75,7 +77,8 @@ impl fmt::Display for Names {
 
 impl Shape {
     /// Returns the node `id`, or the one that it wraps. Another node may have sent a wrong index, or a cycle.
-    pub(crate) fn get(&self, mut id: NodeId) -> (NodeId, &Node) {
+    #[must_use]
+    pub fn get(&self, mut id: NodeId) -> (NodeId, &Node) {
         for _ in 0..self.nodes.len() {
             match self.nodes.get(id) {
                 Some(Node::Newtype(inner)) => id = *inner,
