@@ -414,7 +414,7 @@ endpoints! {
         query: {
             /// For `replay` and `discard`: only this dead letter. `seek` requires it
             position: u64,
-            /// For `retire`; default: all events that the release which has started last does not select
+            /// For `retire`; default: all events that the waiting release does not handle
             r#type: String,
         },
         response: 200 Json<SubscriptionChange>,

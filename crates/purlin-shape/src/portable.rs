@@ -40,14 +40,15 @@ pub fn is_plain(bytes: &[u8], own: &Signature) -> bool {
 /// # Errors
 /// Postcard cannot encode the value.
 pub fn with_names<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, Error> {
-    let mut bytes = Vec::new();
-    postcard::append(value, &mut bytes)?;
-    if let Some(shape) = trace::shape_of(value) {
+    let (mut bytes, mut form) = (Vec::new(), HAS_POSTCARD | HAS_TOKENS);
+    if write_postcard(value, &mut bytes).is_err() {
+        (bytes, form) = (postcard::to_vec(value)?, HAS_TOKENS);
+    } else if let Some(shape) = trace::shape_of(value) {
         return Ok(with_signature(bytes, &postcard::to_vec(&shape)?));
     }
     let postcard_bytes = bytes.len();
     named::write(value, &mut bytes)?;
-    Trailer { fingerprint: 0, postcard_bytes, form: HAS_TOKENS }.write(&mut bytes, 0);
+    Trailer { fingerprint: 0, postcard_bytes, form }.write(&mut bytes, 0);
     Ok(bytes)
 }
 

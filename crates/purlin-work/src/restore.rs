@@ -19,6 +19,8 @@ pub(crate) struct Progress {
     refused: BTreeSet<JobId>,
     /// The result of telling the store that a restore has begun.
     announced: Option<Result<(), WorkError>>,
+    /// The workflows that lack a signal of the backup, each with the reason.
+    diverged: Vec<(JobId, String)>,
 }
 
 /// Whether two stores have the same job under one id.
@@ -183,24 +185,43 @@ impl Work {
         Ok(found.into_iter().flatten().collect())
     }
 
-    /// Lists the workflows of a loaded backup page that lack one of its signals, each with the reason. The store has kept its own
-    /// copy of them, because that has signals or steps which the backup lacks.
+    /// Whether the backup of the unfinished restore has a cut, and so the keys of the signals that its workflows have received.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn restores_cut(&self) -> bool {
+        let restore = self.inner.restoring.unfinished();
+        restore.is_some_and(|it| it.restored_at.get("jobs/ids") == Some(&it.began_at))
+    }
+
+    /// Returns the workflows that [`Work::find_diverged`] has found since the last call, each with the reason.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn take_diverged(&self) -> Vec<(JobId, String)> {
+        std::mem::take(&mut self.inner.restore.lock().diverged)
+    }
+
+    /// Finds the workflows of a loaded backup page that lack one of its signals. The store has kept its own copy of them,
+    /// because that has signals or steps which the backup lacks.
     #[doc(hidden)]
     #[purlin_macros::compiled_once]
-    pub async fn diverged_workflows(&self, page: &[u8]) -> Result<Vec<(JobId, String)>, WorkError> {
+    pub async fn find_diverged(&self, page: &[u8]) -> Result<(), WorkError> {
+        if !self.inner.restoring.is_merged(crate::backup::PART) || !self.restores_cut() {
+            return Ok(());
+        }
         let compare = async |saved: JobDetail| {
             let id = saved.job.id;
             let QueryResult::Job(own) = self.store().query(&Query::Job(id.into())).await? else {
                 return Ok::<_, WorkError>(None);
             };
             Ok(saved.lacked_by(&own).map(|lacked| {
-                let advice = "send the missing signals with new keys, or restore into a new cluster";
+                let advice = "send what is missing with new keys and run `purlin restore --abandon`, or restore into a new cluster";
                 (id, format!("the cluster's workflow has its own signals or steps, and lacks {lacked}: {advice}"))
             }))
         };
         let lookups = Vec::from_iter(signalled_in_backup(page).into_iter().map(compare));
         let found: Vec<_> = stream::iter(lookups).buffered(LOOKUPS_MAX).try_collect().await?;
-        Ok(found.into_iter().flatten().collect())
+        self.inner.restore.lock().diverged.extend(found.into_iter().flatten());
+        Ok(())
     }
 
     /// Reads a job from the engine or the history, in the caller's task.

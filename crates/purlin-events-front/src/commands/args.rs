@@ -199,14 +199,14 @@ Examples:
     #[command(after_help = "\
 Examples:
   purlin eventstore retire shipping Returned     a type whose handler was removed
-  purlin eventstore retire mailer                all that a rolled back release had added to a subscription
+  purlin eventstore retire mailer                all that only another release handles, while one of them waits
 
 A subscription, projection or process manager keeps what its other releases select, so that a restart or a rollback skips no event.
 The events that no running release handles wait, and block their lane. Needs the token.")]
     Retire {
         /// The subscription, projection or process manager
         name: String,
-        /// The type of the events; default: all that the release which has started last does not select
+        /// The type of the events; default: all that the waiting release does not handle
         #[arg(value_name = "TYPE")]
         kind: Option<String>,
     },

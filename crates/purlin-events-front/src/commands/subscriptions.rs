@@ -47,7 +47,7 @@ pub(super) async fn run(scope: Scope<'_>, command: &Command, output: &mut Output
             format!("{name} no longer gets events of the type {kind}")
         }
         Command::Retire { .. } => {
-            format!("{name} gets only the events that its last started release selects")
+            format!("{name} now gets only the events that its running release handles")
         }
         _ => format!("requested a rebuild of {name}"),
     };

@@ -100,7 +100,7 @@ impl<A: Aggregate> Loaded<A> {
         let (until, before) = (until.min(info.version), self.version);
         if A::SNAPSHOT_EVERY.is_some_and(|every| until >= self.version + every || self.version == 0)
         {
-            self.restore(scope, stream, until, info.events < info.version).await?;
+            self.restore(scope, stream, until, info.version - info.events > self.version).await?;
         }
         let mut after = self.position;
         while self.version < until {

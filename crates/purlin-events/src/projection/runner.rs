@@ -167,7 +167,7 @@ impl<S: Sink> Runner<S> {
             let (sink, stop) =
                 (Arc::clone(&self.sink), self.scope.0.runtime.stopping.child_token());
             let mut consumer = Consumer::new(&self.scope, name);
-            consumer.handled_types = self.definition.query.types().into();
+            consumer.handled = Some(Arc::new(self.definition.query.clone()));
             let consuming = consumer.consume(
                 Arc::new(move |batch| {
                     let sink = Arc::clone(&sink);

@@ -10,7 +10,7 @@ use super::{
     lane::{Availability, Claim, Lane},
 };
 use crate::{
-    Event, EventError, HandlerError, OtherTypes, Scope,
+    Event, EventError, HandlerError, OtherTypes, Query, Scope,
     backend::{Commit, Freshness},
     limits::{DEAD_LETTERS_MAX, EVENTS_MAX, check_name, check_text},
     machine::TOKEN_FLOOR,
@@ -31,10 +31,8 @@ pub struct Consumer {
     progress: Arc<Mutex<Progress>>,
     /// The definition of [`Scope::subscribe`], with the position of that moment as its start.
     declared: Option<Arc<Subscription>>,
-    /// The types for which this node has code. Empty if its handler takes any event.
-    pub(crate) handled_types: Arc<[String]>,
-    /// Whether the declared query is a former one, and the stored one selects events for another release too.
-    has_returned: bool,
+    /// The events for which this node has code. `None` if its handler takes any event.
+    pub(crate) handled: Option<Arc<Query>>,
 }
 
 /// What this consumer has learned and not stored.
@@ -85,9 +83,8 @@ enum Pass {
 impl Scope {
     /// Creates a persistent subscription, or updates its definition. It keeps its position.
     ///
-    /// If the query lists types, the consumer takes no event of another type. Such an event waits for a release that
-    /// lists its type. A query that the subscription has had before removes nothing from the stored one, because it may
-    /// be that of an old node. The events that it does not select then wait too: see [`Consumer::retire`].
+    /// The consumer takes only the events that its own query selects. Those of another release's query wait for that release. So a
+    /// query that the subscription has had before removes nothing from the stored one: see [`Consumer::retire_others`].
     ///
     /// # Errors
     /// The definition is invalid, or the back end did not answer. It is safe to repeat.
@@ -110,12 +107,10 @@ impl Scope {
         }
         let consumer = Consumer::new(self, subscription.name.clone());
         while !State::define(self, subscription.clone(), Commit::default(), others).await? {}
-        let state = State::load(self, &subscription.name, Freshness::Monotonic).await?;
-        let after = Some(state.position());
+        let after =
+            Some(State::load(self, &subscription.name, Freshness::Monotonic).await?.position());
         Ok(Consumer {
-            has_returned: others == OtherTypes::KeepIfFormer
-                && state.header.definition.query != subscription.query,
-            handled_types: subscription.query.types().into(),
+            handled: Some(Arc::new(subscription.query.clone())),
             declared: Some(Arc::new(Subscription { after, ..subscription })),
             ..consumer
         })
@@ -146,8 +141,7 @@ impl Consumer {
             holder: scope.0.runtime.holder.clone(),
             progress,
             declared: None,
-            handled_types: Arc::default(),
-            has_returned: false,
+            handled: None,
         }
     }
 
@@ -265,25 +259,13 @@ impl Consumer {
     /// Another release has selected the event, and one of its nodes will take it.
     fn no_handler(&self, event: &Event) -> HandlerError {
         let (name, kind, scope) = (&self.name, event.kind(), self.scope.name());
-        let (cause, retired) = match self.has_returned {
-            true => (format!("only another release selects this {kind}: deploy it"), name.clone()),
-            false => (
-                format!("this release has no handler for {kind}: deploy one"),
-                format!("{name} {kind}"),
-            ),
-        };
         HandlerError::temporary(format_args!(
-            "{cause}, or run `purlin eventstore retire {retired} --scope {scope}`"
+            "only another release handles this {kind}: deploy it, or run `purlin eventstore retire {name} --scope {scope}`"
         ))
     }
 
     fn can_handle(&self, event: &Event) -> bool {
-        let types = &self.handled_types;
-        event.is_forgotten()
-            || match self.declared.as_deref().filter(|_| self.has_returned) {
-                Some(declared) => declared.query.matches(event),
-                None => types.is_empty() || types.iter().any(|it| it == event.kind()),
-            }
+        event.is_forgotten() || self.handled.as_ref().is_none_or(|it| it.matches(event))
     }
 
     /// Creates the subscription again if the scope has lost it. It would otherwise look removed.
@@ -385,9 +367,13 @@ impl Consumer {
         }
         let mut commit = Commit::default();
         state.write_lane(at, &mut commit);
+        let foreign = events.first().filter(|it| !self.can_handle(it)).map(Event::position);
+        let waiting = foreign.zip(self.handled.as_deref()).map(|(at, query)| (at, query.clone()));
+        let waiting = waiting.filter(|it| Some(it) != state.header.waiting.as_ref());
         // Release 0.1.2 knows only the base.
-        if floor > state.header.token_base {
-            state.header.token_base = floor;
+        if floor > state.header.token_base || waiting.is_some() {
+            state.header.token_base = floor.max(state.header.token_base);
+            state.header.waiting = waiting.or_else(|| state.header.waiting.take());
             state.write_header(&mut commit);
         }
         self.progress.lock().turn = at + 1;

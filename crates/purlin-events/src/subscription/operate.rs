@@ -214,18 +214,21 @@ impl Consumer {
         }
     }
 
-    /// Stops delivering the events that only another release selects, after a consumer has returned to a former query.
+    /// Replaces the query with that of the consumer which waits for another release. That release's events are then passed.
     ///
     /// # Errors
-    /// [`EventError::Invalid`] if the consumer that has started last selects all that the subscription delivers.
+    /// [`EventError::Invalid`] if no event waits for another release.
     #[purlin_macros::compiled_once]
     pub async fn retire_others(&self) -> Result<(), EventError> {
         loop {
             let (mut state, mut commit) = (self.state().await?, Commit::default());
-            let Some(query) = state.header.returned_to.take() else {
+            let waiting = state.header.waiting.take();
+            let mut failures = state.lanes.iter().filter_map(|(lane, _)| lane.failure.as_ref());
+            let Some((_, query)) = waiting.filter(|(at, _)| failures.any(|it| it.position == *at))
+            else {
                 let (name, query) = (&self.name, &state.header.definition.query);
                 return Err(EventError::Invalid(format!(
-                    "{name} selects {query}, and has not returned to a former query: name the type to retire"
+                    "{name} selects {query}, and no event waits for another release: name the type to retire"
                 )));
             };
             state.header.definition.query = query;

@@ -25,9 +25,9 @@ pub(crate) struct Header {
     pub(crate) token_base: u64,
     #[serde(default, skip_serializing_if = "FormerQueries::is_empty")]
     former: FormerQueries,
-    /// The former query with which a consumer has started last, if the definition selects more.
+    /// The position of the last event that a consumer has left to another release, and the query of that consumer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) returned_to: Option<Query>,
+    pub(super) waiting: Option<(u64, Query)>,
 }
 
 /// What a definition does with the events that only the stored query selects.
@@ -135,7 +135,7 @@ impl State {
                     dead_letters: 0,
                     token_base: 0,
                     former: FormerQueries::default(),
-                    returned_to: None,
+                    waiting: None,
                 },
                 version: 0,
                 lanes,
@@ -143,7 +143,7 @@ impl State {
             state.write_all(&mut extra);
             return scope.commit(&extra).await;
         };
-        let Header { definition: stored, former, returned_to, .. } = &mut state.header;
+        let Header { definition: stored, former, .. } = &mut state.header;
         if stored.is_projection() {
             // Other lanes would apply events twice. A rebuild uses the new ones.
             (definition.lanes, definition.lane_tag) = (stored.lanes, stored.lane_tag.clone());
@@ -161,9 +161,7 @@ impl State {
             _ => former.follow(&stored.query, &declared, others == OtherTypes::Remove),
         };
         definition.check()?;
-        let declared =
-            (others != OtherTypes::Keep && declared != definition.query).then_some(declared);
-        if std::mem::replace(returned_to, declared) == *returned_to && *stored == definition {
+        if *stored == definition {
             return Ok(true);
         }
         extra.writes.clear();

@@ -52,8 +52,11 @@ struct Selection {
 /// Why a partition is no longer read.
 enum Stop {
     Store(EventError),
-    /// Only another release selects the event at this position.
-    Foreign(u64),
+    /// Only another release selects the event at `position`.
+    Foreign {
+        position: u64,
+        last_delivered: Option<u64>,
+    },
 }
 
 impl From<EventError> for Stop {
@@ -122,7 +125,9 @@ impl EventSource {
             match stop {
                 Stop::Store(EventError::HistoryChanged { .. }) => {}
                 Stop::Store(error) => return Err(Failure::unavailable(error)),
-                Stop::Foreign(position) => return refuse(feed, &log, start, position).await,
+                Stop::Foreign { position, last_delivered } => {
+                    return refuse(feed, &log, position, last_delivered).await;
+                }
             }
             history = history.next();
             let end = log.next();
@@ -178,6 +183,7 @@ impl EventSource {
     ) -> Result<Infallible, Stop> {
         let mut follow = self.scope.follow(query.clone(), log.next().saturating_sub(1));
         let mut page = follow.check().await.map(|()| Vec::<Event>::new());
+        let mut last_delivered = None;
         loop {
             let events = match page {
                 // The sinks have events that the scope has lost, and no other event gets their positions.
@@ -197,9 +203,10 @@ impl EventSource {
             let foreign = unread.clone().find(|it| !is_own(it)).map(Event::position);
             let own = unread.take_while(is_own);
             let messages = Vec::from_iter(own.map(|it| (it.position(), message(it))));
+            last_delivered = messages.last().map(|it| it.0).or(last_delivered);
             log.deliver(messages).await;
             if let Some(position) = foreign {
-                return Err(Stop::Foreign(position));
+                return Err(Stop::Foreign { position, last_delivered });
             }
             page = follow.next_page().await;
         }
@@ -244,11 +251,16 @@ impl Source for EventSource {
     }
 }
 
-/// Fails at an event of another release. The end of the session would forget the deliveries since `start`, so it waits for them.
-async fn refuse(feed: &Feed, log: &Log, start: u64, position: u64) -> Result<Infallible, Failure> {
+/// Fails at an event of another release. The end of the session would forget its deliveries, so this waits until they are settled.
+async fn refuse(
+    feed: &Feed,
+    log: &Log,
+    position: u64,
+    last_delivered: Option<u64>,
+) -> Result<Infallible, Failure> {
     let (pipeline, partition) = (feed.pipeline(), log.partition.name());
-    let is_settled = |(name, it): &(String, Ledger)| name == partition && it.floor >= log.next();
-    while log.next() > start && !feed.ledgers().await?.iter().any(is_settled) {
+    let is_settled = |(name, it): &(String, Ledger)| name == partition && it.next > last_delivered;
+    while last_delivered.is_some() && !feed.ledgers().await?.iter().any(is_settled) {
         sleep(PROGRESS_EVERY).await;
     }
     Err(Failure::unavailable(format!(

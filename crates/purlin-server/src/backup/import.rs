@@ -357,6 +357,8 @@ pub(crate) async fn write(
             report.failed.insert(format!("capability {name}"), why);
         }
     }
+    #[cfg(feature = "work")]
+    report.failed.extend(super::jobs::diverged(host.node()));
     #[cfg(feature = "programs")]
     for (name, spec, constraints) in programs {
         let purlin::programs::programs::StoredSpec::V1(spec) = *spec;

@@ -153,24 +153,27 @@ pub(super) async fn write(node: &Node, page: &[u8]) -> Result<Vec<(String, Strin
     }
     let loaded = work.try_restore_kinds(&page).await;
     missing.extend(Box::pin(failure(node, "the options of job kinds", loaded)).await?);
-    // Only a backup with a cut has the keys of the signals that its workflows have received.
-    let restore = node.host().restoring().unfinished();
-    let is_cut = restore.is_some_and(|it| it.restored_at.get("jobs/ids") == Some(&it.began_at));
-    let announced = if is_cut { work.announce_restore(&page).await } else { Ok(()) };
+    let announced = if work.restores_cut() { work.announce_restore(&page).await } else { Ok(()) };
     let refusal = match Box::pin(failure(node, "workflows", announced)).await? {
         Some((_, why)) => Some(why),
         None => load_jobs(work, page.clone()).await.map_err(work_problem)?,
     };
     if let Some(why) = refusal {
         missing.extend(missing_jobs(work, &page, why).await.map_err(work_problem)?);
-    } else if has_jobs && is_cut {
-        let diverged = work.diverged_workflows(&page).await.map_err(work_problem)?;
-        missing.extend(diverged.into_iter().map(|(id, why)| (format!("job {id}"), why)));
+    } else {
+        work.find_diverged(&page).await.map_err(work_problem)?;
     }
     if is_first && has_jobs {
         Box::pin(work.skip_enqueued_ticks()).await.map_err(work_problem)?;
     }
     Ok(missing)
+}
+
+/// Returns the workflows of the last pages, also of the history, that the store has kept without a signal of the backup.
+pub(super) fn diverged(node: &Node) -> impl Iterator<Item = (String, String)> + use<> {
+    let jobs = node.host().started::<WorkCapability>();
+    let all = jobs.map(|it| it.parts().0.take_diverged()).unwrap_or_default();
+    all.into_iter().map(|(id, why)| (format!("job {id}"), why))
 }
 
 /// Returns the failure of the part if the store has refused `what`, which needs an upgrade of its Raft group. A cluster

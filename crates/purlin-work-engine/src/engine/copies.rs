@@ -8,10 +8,11 @@ type Signal<'a> = (&'a str, Option<&'a str>);
 
 /// Lists the signals that a workflow has consumed in its generation, and those that wait.
 fn signals<'a>(
-    journal: &'a [JournalEntry],
+    journal: impl IntoIterator<Item = &'a JournalEntry>,
     inbox: impl IntoIterator<Item = &'a PendingSignal>,
 ) -> Vec<Signal<'a>> {
-    let consumed = journal.iter().filter(|it| it.kind == EntryKind::Signal && it.signal.is_some());
+    let consumed =
+        journal.into_iter().filter(|it| it.kind == EntryKind::Signal && it.signal.is_some());
     let consumed = consumed.map(|it| {
         let payload = it.output.as_deref().or(it.input.as_deref());
         (it.name.as_str(), payload.filter(|it| !it.starts_with(r#"{"$encrypted""#)))
@@ -48,12 +49,13 @@ impl Job {
         {
             return false;
         }
-        let loaded_at = own.flow.as_ref().and_then(|it| it.loaded_at).unwrap_or(u64::MAX);
-        let needed = match generation(self) == generation(own) {
-            true => signals(own.journal(), own.signals()),
-            // This copy no longer shows the signals of that generation, but it cannot have those since the restore.
-            false => signals(&[], own.signals().iter().filter(|it| it.sent_at >= loaded_at)),
-        };
+        // A later generation no longer shows the signals that both copies had at the restore of `own`.
+        let loaded_at = own.flow.as_ref().and_then(|it| it.loaded_at);
+        let since = loaded_at.filter(|_| generation(self) > generation(own)).unwrap_or(0);
+        let needed = signals(
+            own.journal().iter().filter(|it| it.ended_at.is_none_or(|at| at >= since)),
+            own.signals().iter().filter(|it| it.sent_at >= since),
+        );
         first_missing(needed, signals(self.journal(), self.signals())).is_none()
     }
 }

@@ -140,7 +140,7 @@ impl HistoryPart {
         self.work.inner.restoring.is_merged(crate::backup::PART)
     }
 
-    /// Fails if the store has refused a load, or if its own copy of one of `workflows` lacks a signal.
+    /// Fails if the store has refused a load. Then compares `workflows` with its own copies.
     async fn check_loaded(
         &self,
         replies: Vec<Reply>,
@@ -150,11 +150,8 @@ impl HistoryPart {
             return Err(BackupError::Refused(refusal.message));
         }
         for page in workflows {
-            let diverged = self.work.diverged_workflows(page).await;
-            let mut diverged = diverged.map_err(|it| BackupError::Unavailable(it.to_string()))?;
-            if let Some((id, why)) = diverged.pop() {
-                return Err(BackupError::Refused(format!("job {id}: {why}")));
-            }
+            let found = self.work.find_diverged(page).await;
+            found.map_err(|it| BackupError::Unavailable(it.to_string()))?;
         }
         Ok(())
     }

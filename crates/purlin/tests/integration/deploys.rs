@@ -198,22 +198,26 @@ async fn the_events_of_a_newer_tag_wait_until_its_release_runs_or_it_is_retired(
             Vec::from_iter(batch.events().iter().flat_map(|it| it.tags()).map(str::to_owned));
         batch.ack().await.map(|()| tags).unwrap()
     };
-    subscribe(Query::tag("eu")).await;
+    let running = subscribe(Query::tag("eu")).await;
     let new = subscribe(Query::all()).await;
-    let old = subscribe(Query::tag("eu")).await;
-    append("us").await;
-    let error = async || {
-        assert!(old.next_within(std::time::Duration::ZERO).await.unwrap().is_none());
-        old.status().await.unwrap().lanes[0].error.clone()
+    let restarted = subscribe(Query::tag("eu")).await;
+    let wait_at_new_event = async |old: &purlin::events::Consumer| {
+        append("us").await;
+        let error = async || {
+            assert!(old.next_within(std::time::Duration::ZERO).await.unwrap().is_none());
+            old.status().await.unwrap().lanes[0].error.clone()
+        };
+        assert!(eventually("the lane waits", error).await.contains("retire mail --scope"));
     };
-    assert!(eventually("the lane waits", error).await.contains("retire mail --scope"));
+    wait_at_new_event(&running).await;
     assert_eq!(take(&new).await, ["us"]);
+    restarted.retire_others().await.unwrap_err();
 
-    append("us").await;
+    wait_at_new_event(&restarted).await;
+    subscribe(Query::all()).await;
     append("eu").await;
-    old.retire_others().await.unwrap();
-    assert_eq!(take(&old).await, ["eu"]);
-    old.retire_others().await.unwrap_err();
+    restarted.retire_others().await.unwrap();
+    assert_eq!(take(&restarted).await, ["eu"]);
 }
 
 #[tokio::test]

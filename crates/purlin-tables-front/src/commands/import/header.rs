@@ -70,6 +70,14 @@ impl Header {
         if record.line > 1 + u64::from(declared.is_some()) {
             notes.push(format!("line {} is the header, so earlier lines are skipped", record.line));
         }
+        let records = Records::new(head.as_bytes(), separator).take(SEARCHED_ROWS).flatten();
+        let mut later = records.filter(|it| it.line > record.line && width(&record) <= 2);
+        if let Some(Record { line, .. }) = later.find(|it| known.is_header(it)) {
+            notes.push(format!(
+                "warning: line {} is taken for the header, but line {line} names the key too: if that is the header, remove the lines above it",
+                record.line
+            ));
+        }
         let field = |name: &String| (!name.is_empty()).then(|| known.field(name, &record.cells));
         let fields: Vec<_> = record.cells.iter().map(field).collect();
         let mut numbers = BTreeMap::new();

@@ -25,6 +25,13 @@ fn await_approval() -> Ending {
     Ending::Suspend(Wait { signals: vec!["approved".into()], ..Wait::default() })
 }
 
+fn restore_into(copy: &mut Driver, original: &Driver) {
+    copy.ok(Command::LoadRequests { replies: Vec::new() });
+    for page in backup(&original.engine) {
+        copy.ok(page);
+    }
+}
+
 fn start_child(d: &Driver, id: JobId, job: NewJob) -> Command {
     Command::StartChild { id, token: d.job(id).token, entry: Box::default(), job: Box::new(job) }
 }
@@ -184,21 +191,15 @@ fn a_workflow_that_a_restore_brings_back_takes_only_the_signals_that_it_lacks_ag
 fn a_restore_replaces_only_the_workflows_that_lack_a_part_of_the_backup() {
     let (mut original, mut copy) = (Driver::new(), Driver::new());
     let [signalled, ended, behind] = [(); 3].map(|()| original.start(order()));
-    let restore = |from: &Driver, to: &mut Driver| {
-        to.ok(Command::LoadRequests { replies: Vec::new() });
-        for page in backup(&from.engine) {
-            to.ok(page);
-        }
-    };
     original.finish(signalled, await_approval());
-    restore(&original, &mut copy);
+    restore_into(&mut copy, &original);
     copy.ok(signal(behind, "own"));
     assert_eq!(copy.claim("n1").len(), 2);
     original.ok(signal(signalled, "approved"));
     original.finish(ended, complete());
     original.record(behind, vec![done("a")]).unwrap();
 
-    restore(&original, &mut copy);
+    restore_into(&mut copy, &original);
     let states = [signalled, ended, behind].map(|id| copy.job(id).state);
     assert_eq!(states, [JobState::Available, JobState::Completed, JobState::Running]);
     assert_eq!([signalled, behind].map(|id| copy.detail(id).signals.len()), [1, 1]);
@@ -208,23 +209,33 @@ fn a_restore_replaces_only_the_workflows_that_lack_a_part_of_the_backup() {
 fn a_workflow_with_its_own_signal_is_kept_and_names_the_one_that_it_lacks() {
     let (mut original, mut copy) = (Driver::new(), Driver::new());
     let id = original.start(order());
-    let restore = |from: &Driver, to: &mut Driver| {
-        to.ok(Command::LoadRequests { replies: Vec::new() });
-        for page in backup(&from.engine) {
-            to.ok(page);
-        }
-    };
-    restore(&original, &mut copy);
+    restore_into(&mut copy, &original);
     copy.ok(signal(id, "refund"));
     original.ok(signal(id, "approved"));
     original.record(id, vec![done("a")]).unwrap();
 
-    restore(&original, &mut copy);
+    restore_into(&mut copy, &original);
     assert_eq!(copy.detail(id).signals[0].name, "refund");
     let lacked = |copy: &Driver| original.detail(id).lacked_by(&copy.detail(id));
     assert_eq!(lacked(&copy).as_deref(), Some(r#"the signal "approved""#));
     copy.ok(signal(id, "approved"));
     assert_eq!(lacked(&copy), None);
+}
+
+#[test]
+fn a_later_generation_does_not_replace_a_workflow_that_has_consumed_its_own_signal() {
+    let (mut original, mut copy) = (Driver::new(), Driver::new());
+    let id = original.start(order());
+    restore_into(&mut copy, &original);
+    copy.ok(signal(id, "refund"));
+    copy.claim("n1");
+    let consumed = JournalEntry { kind: EntryKind::Signal, signal: Some(1), ..done("refund") };
+    copy.record(id, vec![consumed]).unwrap();
+    original.finish(id, Ending::Restart { args: "7".into() });
+
+    restore_into(&mut copy, &original);
+    assert_eq!(copy.job(id).generation, 0);
+    assert!(original.detail(id).lacked_by(&copy.detail(id)).is_some());
 }
 
 #[test]
