@@ -30,7 +30,10 @@ pub(crate) mod state;
 
 pub(crate) use self::format::{BATCH_BYTES_MAX, decode_records};
 #[doc(hidden)]
-pub use self::{contents::rename, parts::PART_UNAVAILABLE};
+pub use self::{
+    contents::{PARTS, rename},
+    parts::PART_UNAVAILABLE,
+};
 pub use self::{
     format::{Backup, BackupCounts, BackupSummary, FormatError, RestoreReport, RestoreRequest},
     reader::{BackupPage, BackupReader},

@@ -8,7 +8,7 @@ use purlin::{
     },
 };
 use purlin_command::output::count;
-use purlin_server::backup::Backup;
+use purlin_server::backup::{Backup, PARTS};
 
 use super::upload::PIPELINES;
 
@@ -86,7 +86,9 @@ pub(super) fn subscriptions(selection: &Selection, all: &Contents) -> Option<Str
 
 /// Purlin's own parts are often empty, and a backup then lacks them.
 fn is_named_by_user(pattern: &str) -> bool {
-    pattern.contains('/') && !pattern.contains("/_") && !pattern.starts_with("jobs/")
+    !PARTS.contains(&pattern)
+        && !pattern.contains("/_")
+        && !matches!(pattern, "jobs/history" | "jobs/outbox")
 }
 
 /// Returns the patterns of `--skip` that must match a part of `all`, because they are otherwise mistyped.
@@ -95,7 +97,7 @@ pub(super) fn skipped<'a>(
     all: &'a Backup,
 ) -> impl Iterator<Item = &'a String> {
     let may_lack = |pattern: &String| {
-        !limits(all).is_all() || all.summary.missing.keys().any(|it| matches(it, pattern))
+        !limits(all).has(pattern) || all.summary.missing.keys().any(|it| matches(it, pattern))
     };
     selection.skip.iter().filter(move |it| is_named_by_user(it) && !may_lack(it))
 }

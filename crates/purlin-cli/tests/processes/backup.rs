@@ -213,7 +213,13 @@ fn a_restore_refuses_to_skip_a_part_that_a_complete_backup_lacks() {
     assert!(user.expect_exit(1, "restore file --skip tables/lgos").contains("no part tables/lgos"));
     user.expect_exit(0, "restore file --check --skip tables/logs,jobs/history,cells/_crdts");
     user.expect_exit(0, "backup limited --skip tables/logs");
-    user.expect_exit(0, "restore limited --check --skip tables/logs");
+    user.expect_exit(0, "restore limited --check --skip tables/logs,flags");
+    for (file, part) in
+        [("file", "key"), ("file", "shop"), ("file", "jobs/histroy"), ("limited", "tables/shpo")]
+    {
+        let refusal = user.expect_exit(1, &format!("restore {file} --overwrite --skip {part}"));
+        assert!(refusal.contains(&format!("no part {part}")), "{refusal}");
+    }
 }
 
 #[test]

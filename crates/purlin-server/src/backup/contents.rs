@@ -14,7 +14,7 @@ pub(super) const PROGRAMS: &str = "programs";
 pub(super) const JOBS: &str = "jobs";
 pub(super) const TABLES: &str = "tables";
 /// The first words of the names of Purlin's own parts.
-pub(super) const PARTS: [&str; 11] = [
+pub const PARTS: [&str; 11] = [
     KEYS,
     CRDTS,
     FLAGS,
