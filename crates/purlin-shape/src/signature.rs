@@ -13,7 +13,7 @@ use crate::{probe::shape_of, tree::Shape};
 
 /// The limit of the encoded signatures that other nodes have sent. Beyond it, their values of other types are refused.
 const FOREIGN_BYTES_MAX: usize = 8 << 20;
-const RECENT: usize = 32;
+const RECENT: usize = 64;
 
 /// The shapes of a value and of its reply.
 #[derive(Debug)]
@@ -55,7 +55,8 @@ impl Signature {
     #[must_use]
     pub fn of<T: DeserializeOwned, R: DeserializeOwned>() -> &'static Self {
         let probe: Probe = || [shape_of::<T>(), shape_of::<R>()];
-        let (id, slot) = (probe as usize, std::any::type_name::<(T, R)>().len() % RECENT);
+        // One pair of types can have a probe in each codegen unit, so their names would share a slot. Functions are aligned.
+        let (id, slot) = (probe as usize, probe as usize / 16 % RECENT);
         match LAST_USED.with(|all| all[slot].get()) {
             Some((known, signature)) if known == id => signature,
             _ => Self::of_type(id, slot, probe),
