@@ -975,7 +975,7 @@ class Eventstore(Group):
         :param name: The name of the subscription or projection
         :param action: `replay`, `discard`, `park`, `seek`, `rebuild` or `retire`
         :param position: For `replay` and `discard`: only this dead letter. `seek` requires it
-        :param type: `retire` requires it
+        :param type: For `retire`; default: all events that the waiting release does not handle
         """
         request = Request("POST", f"/v1/eventstore/{segment(scope)}/subscriptions/{segment(name)}/{segment(action)}", query={"position": position, "type": type})
         return self._client.send(request).json()

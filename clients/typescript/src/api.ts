@@ -992,7 +992,7 @@ export class Eventstore extends Group {
   async changeSubscription(scope: string, name: string, action: string, options: {
     /** For `replay` and `discard`: only this dead letter. `seek` requires it */
     position?: models.Int64;
-    /** `retire` requires it */
+    /** For `retire`; default: all events that the waiting release does not handle */
     type?: string;
   } = {}): Promise<models.SubscriptionChange> {
     return (await this.client.send({ method: "POST", path: `/v1/eventstore/${segment(scope)}/subscriptions/${segment(name)}/${segment(action)}`, query: { position: options.position, type: options.type } })).json();

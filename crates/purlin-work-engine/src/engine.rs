@@ -39,7 +39,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use minicbor::{Decode, Encode};
 
 pub use self::{
-    backup::{jobs_in_backup, kinds_in_backup, paused_cron_in_backup, signalled_in_backup},
+    backup::{jobs_in_backup, kinds_in_backup, paused_cron_in_backup},
     snapshot::{Restore, RestoreError},
 };
 use self::{

@@ -26,7 +26,6 @@ pub mod sabotage;
 pub use deprecated::Answer;
 pub use engine::{
     Engine, Restore, RestoreError, jobs_in_backup, kinds_in_backup, paused_cron_in_backup,
-    signalled_in_backup,
 };
 pub use model::*;
 

@@ -69,6 +69,3 @@ pub const BATCH_KIND: &str = "purlin.batch";
 /// The start of the tenant names under which a queue's weights record the limits that its
 /// configuration last declared. Every release stores weights, so old replicas keep these records.
 pub const DECLARED_PREFIX: &str = "purlin.declared:";
-/// The payload of a signal that only wakes its workflow. It is not JSON, so no other signal has it.
-#[doc(hidden)]
-pub const WAKE: &str = "purlin.wake";

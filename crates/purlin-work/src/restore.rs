@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use purlin_work_engine::{
-    Command, JobDetail, JobFilter, JobId, JobRef, JobView, Query, QueryResult, RefusalKind,
-    jobs_in_backup, kinds_in_backup, signalled_in_backup,
+    Command, JobFilter, JobId, JobRef, JobView, Query, QueryResult, RefusalKind, Reply,
+    jobs_in_backup, kinds_in_backup,
 };
 
 use crate::{Kind, Work, WorkError, adoption, store::StoreError};
@@ -19,8 +19,8 @@ pub(crate) struct Progress {
     refused: BTreeSet<JobId>,
     /// The result of telling the store that a restore has begun.
     announced: Option<Result<(), WorkError>>,
-    /// The workflows that lack a signal of the backup, each with the reason.
-    diverged: Vec<(JobId, String)>,
+    /// The workflows that lack a signal of the backup.
+    diverged: Vec<JobId>,
 }
 
 /// Whether two stores have the same job under one id.
@@ -193,35 +193,21 @@ impl Work {
         restore.is_some_and(|it| it.restored_at.get("jobs/ids") == Some(&it.began_at))
     }
 
-    /// Returns the workflows that [`Work::find_diverged`] has found since the last call, each with the reason.
+    /// Returns the workflows that the loads since the last call have left without a signal of the backup.
     #[doc(hidden)]
     #[must_use]
-    pub fn take_diverged(&self) -> Vec<(JobId, String)> {
+    pub fn take_diverged(&self) -> Vec<JobId> {
         std::mem::take(&mut self.inner.restore.lock().diverged)
     }
 
-    /// Finds the workflows of a loaded backup page that lack one of its signals. The store has kept its own copy of them,
-    /// because that has signals or steps which the backup lacks.
-    #[doc(hidden)]
-    #[purlin_macros::compiled_once]
-    pub async fn find_diverged(&self, page: &[u8]) -> Result<(), WorkError> {
-        if !self.inner.restoring.is_merged(crate::backup::PART) || !self.restores_cut() {
-            return Ok(());
+    pub(crate) fn note_diverged(&self, loads: &[Reply]) {
+        for reply in loads {
+            if let Reply::Diverged(ids) = reply
+                && self.restores_cut()
+            {
+                self.inner.restore.lock().diverged.extend(ids);
+            }
         }
-        let compare = async |saved: JobDetail| {
-            let id = saved.job.id;
-            let QueryResult::Job(own) = self.store().query(&Query::Job(id.into())).await? else {
-                return Ok::<_, WorkError>(None);
-            };
-            Ok(saved.lacked_by(&own).map(|lacked| {
-                let advice = "send what is missing with new keys and run `purlin restore --abandon`, or restore into a new cluster";
-                (id, format!("the cluster's workflow has its own signals or steps, and lacks {lacked}: {advice}"))
-            }))
-        };
-        let lookups = Vec::from_iter(signalled_in_backup(page).into_iter().map(compare));
-        let found: Vec<_> = stream::iter(lookups).buffered(LOOKUPS_MAX).try_collect().await?;
-        self.inner.restore.lock().diverged.extend(found.into_iter().flatten());
-        Ok(())
     }
 
     /// Reads a job from the engine or the history, in the caller's task.

@@ -160,8 +160,6 @@ pub(super) async fn write(node: &Node, page: &[u8]) -> Result<Vec<(String, Strin
     };
     if let Some(why) = refusal {
         missing.extend(missing_jobs(work, &page, why).await.map_err(work_problem)?);
-    } else {
-        work.find_diverged(&page).await.map_err(work_problem)?;
     }
     if is_first && has_jobs {
         Box::pin(work.skip_enqueued_ticks()).await.map_err(work_problem)?;
@@ -173,7 +171,9 @@ pub(super) async fn write(node: &Node, page: &[u8]) -> Result<Vec<(String, Strin
 pub(super) fn diverged(node: &Node) -> impl Iterator<Item = (String, String)> + use<> {
     let jobs = node.host().started::<WorkCapability>();
     let all = jobs.map(|it| it.parts().0.take_diverged()).unwrap_or_default();
-    all.into_iter().map(|(id, why)| (format!("job {id}"), why))
+    let why = "the cluster's workflow has its own signals or steps, and lacks a signal of the backup: restore into a new \
+               cluster, or run `purlin restore --abandon` and send that signal with a new key";
+    all.into_iter().map(|id| (format!("job {id}"), why.to_owned()))
 }
 
 /// Returns the failure of the part if the store has refused `what`, which needs an upgrade of its Raft group. A cluster

@@ -6,6 +6,7 @@ use minicbor::{Decode, Encode};
 
 use super::{
     Engine, Header, Result,
+    copies::Choice,
     cron_entries::{CronEntry, check_spec},
     enqueue::Outbox,
     listing::fits_page,
@@ -14,8 +15,7 @@ use super::{
     validate,
 };
 use crate::{
-    Command, JobDetail, JobId, JobState, JobView, KindSpec, Query, QueryResult, QueueSettings,
-    Refusal,
+    Command, JobId, JobState, JobView, KindSpec, Query, QueryResult, QueueSettings, Refusal,
     RefusalKind::{Conflict, Invalid},
     Reply,
     cbor::encode,
@@ -289,7 +289,7 @@ impl Engine {
 
     pub(super) fn load_backup(&mut self, bytes: &[u8]) -> Result<Reply> {
         let mut page = decode(bytes)?;
-        self.admit_page(&mut page)?;
+        let diverged = self.admit_page(&mut page)?;
         self.header.last_id = self.header.last_id.max(page.header.last_id);
         self.header.last_token = self.header.last_token.max(page.header.last_token + TOKEN_MARGIN);
         for (name, settings) in page.queues {
@@ -316,13 +316,17 @@ impl Engine {
             let awaited = self.waiters.iter().map(|(id, _)| *id);
             self.notifying.extend(awaited.filter(|id| !self.jobs.contains_key(id)));
         }
-        Ok(Reply::Changed { count, next: None })
+        Ok(if diverged.is_empty() {
+            Reply::Changed { count, next: None }
+        } else {
+            Reply::Diverged(diverged)
+        })
     }
 
-    /// Checks that the page can be loaded, and removes from it what the engine already has.
+    /// Checks that the page can be loaded, and removes from it what the engine already has. Returns the workflows that then lack a signal.
     ///
     /// The capacity does not apply, because the backup of a full engine must load completely.
-    fn admit_page(&mut self, page: &mut Page) -> Result<()> {
+    fn admit_page(&mut self, page: &mut Page) -> Result<Vec<JobId>> {
         validate::range(
             "a counter of the backup",
             page.header.last_id.max(page.header.last_token),
@@ -343,9 +347,13 @@ impl Engine {
                 )));
             }
         }
-        let replaces =
-            |saved: &Job, own| self.header.restored_at.is_some() && saved.is_ahead_of(own);
-        page.jobs.retain(|it| self.job(it.job.id).ok().is_none_or(|own| replaces(&it.job, own)));
+        let mut diverged = Vec::new();
+        page.jobs.retain(|SavedJob { job, .. }| {
+            let Ok(own) = self.job(job.id) else { return true };
+            let choice = self.header.restored_at.map_or(Choice::Keep, |_| own.compare_with(job));
+            diverged.extend((choice == Choice::Diverged).then_some(job.id));
+            choice == Choice::Replace
+        });
         page.cron.retain(|entry| self.find_cron(&entry.spec.name).is_err());
         page.outboxes.retain(|new| self.outboxes.iter().all(|own| own.source != new.source));
         page.cron.iter().try_for_each(|entry| check_spec(&entry.spec))?;
@@ -356,7 +364,7 @@ impl Engine {
         let mut queues: Vec<&str> = page.jobs.iter().map(|saved| saved.queue.as_str()).collect();
         queues.extend(page.queues.iter().map(|(name, _)| name.as_str()));
         kinds.iter().chain(&queues).try_for_each(|name| validate::name("name", name))?;
-        self.reserve_names(&kinds, &queues)
+        self.reserve_names(&kinds, &queues).map(|()| diverged)
     }
 
     fn load_job(&mut self, SavedJob { kind, queue, mut job, awaited }: SavedJob) {
@@ -366,10 +374,12 @@ impl Engine {
             self.stop_waiting(&earlier);
         }
         (job.kind, job.queue) = (self.intern_kind(&kind), self.intern_queue(&queue));
-        if job.workflow && !job.state.is_ended() && self.header.restored_at.is_some() {
-            job.flow_mut().loaded_at = self.header.restored_at;
-        } else if let Some(flow) = &mut job.flow {
-            flow.loaded_at = None;
+        if let Some(at) = self.header.restored_at.filter(|_| job.workflow && !job.state.is_ended())
+        {
+            job.flow_mut().note_load(at);
+        } else if let Some(flow) = job.flow.as_mut().filter(|_| self.header.restored_at.is_none()) {
+            // A replica of an earlier version skips the field.
+            flow.loads = None;
         }
         for id in awaited {
             self.waiters.insert((id, job.id));
@@ -402,23 +412,6 @@ pub fn jobs_in_backup(page: &[u8]) -> std::result::Result<Vec<JobView>, Refusal>
         ..JobView::default()
     };
     Ok(decode(page)?.jobs.into_iter().map(view).collect())
-}
-
-/// Lists the workflows of a backup page that have received a signal, for [`JobDetail::lacked_by`].
-#[doc(hidden)]
-#[must_use]
-pub fn signalled_in_backup(page: &[u8]) -> Vec<JobDetail> {
-    let detail = |SavedJob { job, .. }| {
-        let flow = job.flow.filter(|it| it.last_signal > 0)?;
-        let job = JobView { id: job.id, generation: flow.generation, ..JobView::default() };
-        Some(JobDetail {
-            job,
-            journal: flow.journal,
-            signals: flow.signals,
-            ..JobDetail::default()
-        })
-    };
-    decode(page).map(|it| it.jobs).unwrap_or_default().into_iter().filter_map(detail).collect()
 }
 
 /// Lists the registered kinds that had unfinished jobs at a backup. Only the first page has them,

@@ -1,79 +1,90 @@
 //! Compares the copy of a workflow in a backup with the one that the engine has.
+//!
+//! Two copies number their signals alike until a restore or a recovery separates them. Equal contents do not show that two
+//! later signals are one, so a workflow records the restores between its signals.
 
-use super::record::Job;
-use crate::{EntryKind, JobDetail, JournalEntry, PendingSignal, limits::WAKE};
+use std::collections::BTreeMap;
 
-/// The name and the payload of a signal. An encrypted payload is `None`, because equal ones have different bytes.
-type Signal<'a> = (&'a str, Option<&'a str>);
+use super::record::{Flow, Job};
+use crate::EntryKind;
 
-/// Lists the signals that a workflow has consumed in its generation, and those that wait.
-fn signals<'a>(
-    journal: impl IntoIterator<Item = &'a JournalEntry>,
-    inbox: impl IntoIterator<Item = &'a PendingSignal>,
-) -> Vec<Signal<'a>> {
-    let consumed =
-        journal.into_iter().filter(|it| it.kind == EntryKind::Signal && it.signal.is_some());
-    let consumed = consumed.map(|it| {
-        let payload = it.output.as_deref().or(it.input.as_deref());
-        (it.name.as_str(), payload.filter(|it| !it.starts_with(r#"{"$encrypted""#)))
-    });
-    let waiting = inbox.into_iter().filter(|it| it.payload.as_str() != WAKE);
-    consumed.chain(waiting.map(|it| (it.name.as_str(), Some(it.payload.as_str())))).collect()
-}
+/// A copy that has lost its older restores seems to differ from all others.
+const LOADS_MAX: usize = 16;
 
-/// Returns the name of a signal that `wanted` has more often than `present`.
-fn first_missing<'a>(wanted: Vec<Signal<'a>>, mut present: Vec<Signal<'_>>) -> Option<&'a str> {
-    let is_missing = |(name, payload): &Signal<'_>| {
-        let may_be_equal = |it: &Signal<'_>| it.0 == *name && it.1.zip(*payload).is_none();
-        let equal = present.iter().position(|it| *it == (*name, *payload));
-        let found = equal.or_else(|| present.iter().position(may_be_equal));
-        found.map(|at| present.remove(at)).is_none()
-    };
-    wanted.into_iter().find(is_missing).map(|it| it.0)
-}
+impl Flow {
+    /// Records that the restore of the time `at` has loaded the workflow.
+    pub(super) fn note_load(&mut self, at: u64) {
+        let loads = self.loads.get_or_insert_default();
+        loads.retain(|(signals, _)| *signals < self.last_signal);
+        loads.drain(..(loads.len() + 1).saturating_sub(LOADS_MAX));
+        loads.push((self.last_signal, at));
+    }
 
-impl Job {
-    /// Whether `own` is an unfinished workflow that lacks signals or steps of this copy, and has no signal that this copy lacks.
-    pub(super) fn is_ahead_of(&self, own: &Self) -> bool {
-        let generation = |job: &Self| job.flow.as_ref().map_or(0, |it| it.generation);
-        let progress = |job: &Self| {
-            let signals = job.flow.as_ref().map_or(0, |it| it.last_signal);
-            let (is_cancelled, has_ended) = (job.cancel_requested(), job.is_ended_workflow());
-            [signals, job.journal().len() as u64, is_cancelled.into(), has_ended.into()]
-        };
-        let (saved, kept) = (progress(self), progress(own));
-        let has_more = saved != kept && saved.iter().zip(&kept).all(|(saved, kept)| saved >= kept);
-        if !own.workflow
-            || own.state.is_ended()
-            || (generation(self), has_more) <= (generation(own), false)
-        {
-            return false;
-        }
-        // A later generation no longer shows the signals that both copies had at the restore of `own`.
-        let loaded_at = own.flow.as_ref().and_then(|it| it.loaded_at);
-        let since = loaded_at.filter(|_| generation(self) > generation(own)).unwrap_or(0);
-        let needed = signals(
-            own.journal().iter().filter(|it| it.ended_at.is_none_or(|at| at >= since)),
-            own.signals().iter().filter(|it| it.sent_at >= since),
-        );
-        first_missing(needed, signals(self.journal(), self.signals())).is_none()
+    /// Returns the time of the last restore before the signal `number`.
+    pub(super) fn loaded_before(&self, number: u64) -> Option<u64> {
+        self.loads.iter().flatten().rfind(|(signals, _)| *signals < number).map(|it| it.1)
+    }
+
+    /// Lists the number, name and payload of the signals that wait, or that this generation has consumed. An encrypted payload is
+    /// `None`, because equal ones have different bytes.
+    fn visible_signals(&self) -> impl Iterator<Item = (u64, &str, Option<&str>)> {
+        let consumed = self.journal.iter().filter(|it| it.kind == EntryKind::Signal);
+        let consumed = consumed.filter_map(|it| {
+            let payload = it.output.as_deref().or(it.input.as_deref());
+            let payload = payload.filter(|it| !it.starts_with(r#"{"$encrypted""#));
+            Some((it.signal?, it.name.as_str(), payload))
+        });
+        let waiting = self.signals.iter();
+        consumed.chain(waiting.map(|it| (it.number, it.name.as_str(), Some(it.payload.as_str()))))
+    }
+
+    /// Returns the number of the last signal that both copies have.
+    fn last_common_signal(&self, other: &Self) -> u64 {
+        let loads = self.loads.iter().chain(&other.loads).flatten().map(|it| it.0 + 1);
+        let restored = loads.filter(|it| self.loaded_before(*it) != other.loaded_before(*it));
+        // A recovery leaves no record.
+        let theirs = BTreeMap::from_iter(other.visible_signals().map(|it| (it.0, (it.1, it.2))));
+        let recovered = self.visible_signals().filter(|(number, name, payload)| {
+            theirs.get(number).is_some_and(|it| {
+                it.0 != *name || it.1.zip(*payload).is_some_and(|(one, other)| one != other)
+            })
+        });
+        let before_difference =
+            restored.chain(recovered.map(|it| it.0)).map(|it| it.saturating_sub(1));
+        before_difference.fold(self.last_signal.min(other.last_signal), u64::min)
     }
 }
 
-impl JobDetail {
-    /// Explains what the unfinished workflow `own` lacks of this copy of it, unless it can get that by running.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn lacked_by(&self, own: &Self) -> Option<String> {
-        if own.job.state.is_ended() || own.job.generation > self.job.generation {
-            return None;
-        } else if own.job.generation < self.job.generation {
-            return Some("the later generation".to_owned());
+/// What a restore does with the engine's copy of a job that the backup has too.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Choice {
+    Keep,
+    Replace,
+    /// It stays, although it lacks a signal of the backup.
+    Diverged,
+}
+
+impl Job {
+    /// Replaces an unfinished workflow that lacks signals or steps of `saved`, and has none that `saved` lacks.
+    pub(super) fn compare_with(&self, saved: &Self) -> Choice {
+        if !self.workflow || self.state.is_ended() {
+            return Choice::Keep;
         }
-        let name = first_missing(
-            signals(&self.journal, &self.signals),
-            signals(&own.journal, &own.signals),
-        );
-        name.map(|it| format!("the signal {it:?}"))
+        let none = Flow::default();
+        let [own, other] = [self, saved].map(|it| it.flow.as_deref().unwrap_or(&none));
+        let common = own.last_common_signal(other);
+        let progress = |job: &Self, flow: &Flow| {
+            let (is_cancelled, has_ended) = (job.cancel_requested(), job.is_ended_workflow());
+            [flow.last_signal, flow.journal.len() as u64, is_cancelled.into(), has_ended.into()]
+        };
+        let (kept, restored) = (progress(self, own), progress(saved, other));
+        let has_more = restored != kept && restored.iter().zip(&kept).all(|(new, old)| new >= old);
+        if own.last_signal == common && (other.generation, has_more) > (own.generation, false) {
+            Choice::Replace
+        } else if other.last_signal > common {
+            Choice::Diverged
+        } else {
+            Choice::Keep
+        }
     }
 }

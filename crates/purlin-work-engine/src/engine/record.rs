@@ -149,9 +149,10 @@ pub(super) struct Flow {
     /// Set while the workflow is suspended.
     #[n(7)]
     pub(super) wait: Option<Wait>,
-    /// The `restored_at` of the engine when a restore loaded the workflow. It lacks the earlier signals that its backup lacks.
-    #[n(8)]
-    pub(super) loaded_at: Option<u64>,
+    /// For each restore that has loaded the workflow, its `last_signal` and the engine's `restored_at`. It lacks the earlier
+    /// signals that its backup lacks.
+    #[n(9)]
+    pub(super) loads: Option<Vec<(u64, u64)>>,
 }
 
 impl Job {

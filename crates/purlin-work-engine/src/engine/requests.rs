@@ -101,7 +101,8 @@ impl Engine {
     /// Whether a restore has brought back the workflow of a signal without it. `at` is the time in the signal's entry.
     fn is_undone(&self, command: &Command, at: Option<u64>) -> bool {
         let Command::Signal { to, .. } = command else { return false };
-        self.find(to).is_ok_and(|job| job.flow.as_ref().and_then(|it| it.loaded_at) > at)
+        self.find(to)
+            .is_ok_and(|job| job.flow.as_ref().and_then(|it| it.loaded_before(u64::MAX)) > at)
     }
 }
 

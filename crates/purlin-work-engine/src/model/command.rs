@@ -540,6 +540,10 @@ pub enum Reply {
         #[n(1)]
         next: Option<JobId>,
     },
+    /// A page of a backup was loaded, but these workflows have kept their own signals or steps, and lack a signal of the page.
+    #[doc(hidden)]
+    #[n(8)]
+    Diverged(#[n(0)] Vec<JobId>),
 }
 
 impl Reply {

@@ -130,30 +130,7 @@ impl HistoryPart {
         if self.work.store().name() != "postgres" {
             return Box::pin(self.write_rows(pages)).await;
         }
-        let mut workflows = pages.clone();
-        workflows.retain(|it| self.is_merged() && Command::has_workflow(it));
-        let replies = self.load(pages).await.map_err(|it| unavailable(&it))?;
-        self.check_loaded(replies, &workflows).await
-    }
-
-    fn is_merged(&self) -> bool {
-        self.work.inner.restoring.is_merged(crate::backup::PART)
-    }
-
-    /// Fails if the store has refused a load. Then compares `workflows` with its own copies.
-    async fn check_loaded(
-        &self,
-        replies: Vec<Reply>,
-        workflows: &[ByteVec],
-    ) -> Result<(), BackupError> {
-        if let Some(refusal) = replies.into_iter().find_map(|reply| reply.into_result().err()) {
-            return Err(BackupError::Refused(refusal.message));
-        }
-        for page in workflows {
-            let found = self.work.find_diverged(page).await;
-            found.map_err(|it| BackupError::Unavailable(it.to_string()))?;
-        }
-        Ok(())
+        check_loaded(self.load(pages).await)
     }
 
     /// Writes the jobs that the store lacks. Refuses all if a different job has the id of one.
@@ -179,16 +156,14 @@ impl HistoryPart {
         let now = self.work.clock().wall();
         self.history.rows.put(&missing, now.as_millis()).await.map_err(|it| unavailable(&it))?;
         // The engine replaces a workflow that is behind its ended copy.
-        let mut replies = Vec::new();
-        for page in workflows.iter().cloned() {
-            let loaded = self.work.load_backup(vec![Command::LoadBackup { page }]).await;
-            replies.extend(loaded.map_err(|it| unavailable(&it))?);
+        for page in workflows {
+            check_loaded(self.work.load_backup(vec![Command::LoadBackup { page }]).await)?;
         }
-        self.check_loaded(replies, &workflows).await
+        Ok(())
     }
 
     async fn own_copy(&self, saved: &JobView) -> Result<Option<JobView>, BackupError> {
-        if !self.is_merged() {
+        if !self.work.inner.restoring.is_merged(crate::backup::PART) {
             return Ok(None);
         }
         match self.work.find(saved.id.into()).await.map_err(|it| unavailable(&it))? {
@@ -199,6 +174,12 @@ impl HistoryPart {
             own => Ok(own),
         }
     }
+}
+
+fn check_loaded(replies: Result<Vec<Reply>, StoreError>) -> Result<(), BackupError> {
+    let refusal =
+        replies.map_err(|it| unavailable(&it))?.into_iter().find_map(|it| it.into_result().err());
+    refusal.map_or(Ok(()), |it| Err(BackupError::Refused(it.message)))
 }
 
 /// Returns the only job of `page`, with the time at which `retention` removes it.
@@ -251,7 +232,9 @@ impl Work {
         }
         let count = batch.len();
         batch.extend(loads);
-        Ok(store.execute(&batch).await?.split_off(count))
+        let replies = store.execute(&batch).await?.split_off(count);
+        self.note_diverged(&replies);
+        Ok(replies)
     }
 }
 

@@ -17,7 +17,7 @@ pub(super) const FAILURE: &str = "purlin.failure";
 pub(super) const CANCELLED: &str = "cancelled";
 /// The payload of a signal that only wakes its workflow, and the name of the entry that consumes it.
 /// It is not JSON, so no release can mistake it for the signal that `run` awaits.
-pub(super) const WAKE: &str = purlin_work_engine::limits::WAKE;
+pub(super) const WAKE: &str = "purlin.wake";
 /// The key of an exposed value.
 pub(super) const QUERY: &str = "query";
 

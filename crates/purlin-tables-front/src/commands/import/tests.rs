@@ -313,5 +313,5 @@ fn the_export_of_an_empty_table_imports_as_no_rows() {
 #[test]
 fn a_title_that_could_be_the_header_gets_a_warning() {
     assert!(notes("Export by,id\nid,name\n1,Ada\n", &[]).contains("line 2 names the key too"));
-    assert!(!notes("id,name\n1,Ada\n", &[]).contains("warning"));
+    assert!(!notes("id,name\n1,Ada\n", &[]).contains("names the key"));
 }

@@ -25,11 +25,11 @@ fn await_approval() -> Ending {
     Ending::Suspend(Wait { signals: vec!["approved".into()], ..Wait::default() })
 }
 
-fn restore_into(copy: &mut Driver, original: &Driver) {
+/// Returns the workflows that lack a signal afterwards.
+fn restore_into(copy: &mut Driver, original: &Driver) -> Vec<JobId> {
     copy.ok(Command::LoadRequests { replies: Vec::new() });
-    for page in backup(&original.engine) {
-        copy.ok(page);
-    }
+    let load = |page| if let Reply::Diverged(ids) = copy.ok(page) { ids } else { Vec::new() };
+    backup(&original.engine).into_iter().flat_map(load).collect()
 }
 
 fn start_child(d: &Driver, id: JobId, job: NewJob) -> Command {
@@ -206,20 +206,21 @@ fn a_restore_replaces_only_the_workflows_that_lack_a_part_of_the_backup() {
 }
 
 #[test]
-fn a_workflow_with_its_own_signal_is_kept_and_names_the_one_that_it_lacks() {
-    let (mut original, mut copy) = (Driver::new(), Driver::new());
-    let id = original.start(order());
-    restore_into(&mut copy, &original);
-    copy.ok(signal(id, "refund"));
-    original.ok(signal(id, "approved"));
-    original.record(id, vec![done("a")]).unwrap();
+fn a_workflow_with_its_own_signal_is_kept_and_reported_even_if_the_other_looks_equal() {
+    for own in ["refund", "approved"] {
+        let (mut original, mut copy) = (Driver::new(), Driver::new());
+        let id = original.start(order());
+        original.ok(signal(id, "common"));
+        restore_into(&mut copy, &original);
+        copy.ok(signal(id, own));
+        assert_eq!(restore_into(&mut copy, &original), [0; 0]);
+        original.ok(signal(id, "approved"));
+        original.record(id, vec![done("a")]).unwrap();
 
-    restore_into(&mut copy, &original);
-    assert_eq!(copy.detail(id).signals[0].name, "refund");
-    let lacked = |copy: &Driver| original.detail(id).lacked_by(&copy.detail(id));
-    assert_eq!(lacked(&copy).as_deref(), Some(r#"the signal "approved""#));
-    copy.ok(signal(id, "approved"));
-    assert_eq!(lacked(&copy), None);
+        assert_eq!(restore_into(&mut copy, &original), [id]);
+        assert_eq!((copy.detail(id).signals[1].name.as_str(), copy.job(id).steps), (own, 0));
+        assert_eq!(restore_into(&mut original, &copy), [id]);
+    }
 }
 
 #[test]
@@ -235,18 +236,42 @@ fn a_later_generation_does_not_replace_a_workflow_that_has_consumed_its_own_sign
 
     restore_into(&mut copy, &original);
     assert_eq!(copy.job(id).generation, 0);
-    assert!(original.detail(id).lacked_by(&copy.detail(id)).is_some());
+}
+
+#[test]
+fn the_signals_of_a_recovered_workflow_are_compared_by_their_contents() {
+    let (mut before, mut recovered) = (Driver::new(), Driver::new());
+    let [id, _] = [&mut before, &mut recovered].map(|it| it.start(order()));
+    before.ok(signal(id, "approved"));
+    recovered.ok(signal(id, "refund"));
+    assert_eq!(restore_into(&mut recovered, &before), [id]);
 }
 
 #[test]
 fn a_signal_that_an_encrypted_workflow_has_consumed_is_not_missing() {
-    let mut d = Driver::new();
-    let id = d.start(order());
-    d.ok(signal(id, "approved"));
-    let saved = d.detail(id);
+    let (mut earlier, mut d) = (Driver::new(), Driver::new());
+    let [id, _] = [&mut earlier, &mut d].map(|it| it.start(order()));
+    for it in [&mut earlier, &mut d] {
+        it.ok(signal(id, "approved"));
+    }
     let (kind, output) = (EntryKind::Signal, Some(r#"{"$encrypted":"1.a.b"}"#.into()));
     d.record(id, vec![JournalEntry { kind, output, signal: Some(1), ..done("approved") }]).unwrap();
-    assert_eq!(saved.lacked_by(&d.detail(id)), None);
+    assert_eq!(restore_into(&mut d, &earlier), [0; 0]);
+}
+
+#[test]
+fn the_copy_of_a_copy_takes_its_later_signals() {
+    let [mut first, mut second, mut third] = [(); 3].map(|()| Driver::new());
+    let id = first.start(order());
+    restore_into(&mut second, &first);
+    second.ok(signal(id, "a"));
+    third.advance(5);
+    restore_into(&mut third, &second);
+    second.ok(signal(id, "b"));
+    assert_eq!(
+        (restore_into(&mut third, &second), third.detail(id).signals.len()),
+        (Vec::new(), 2)
+    );
 }
 
 #[test]
