@@ -173,7 +173,7 @@ impl Command {
     #[doc(hidden)]
     #[must_use]
     pub fn has_workflow(page: &[u8]) -> bool {
-        decode(page).is_ok_and(|it| it.jobs.iter().any(|saved| saved.job.workflow))
+        decode(page).is_ok_and(|it| it.jobs.iter().any(|saved| saved.job.is_known_workflow()))
     }
 
     /// Lists each job of the backup page `page` with each job that it awaits.
@@ -257,7 +257,7 @@ impl Engine {
         let next = rest.next().map(|_| Query::REQUESTS + skipped + saved.len() as u64);
         let has_workflows = skipped == 0
             && (self.kinds.iter().flatten().any(|it| it.workflow)
-                || self.jobs.values().any(|it| it.workflow));
+                || self.jobs.values().any(|it| it.is_known_workflow()));
         let page = Page {
             requests: Some(saved),
             has_workflows: has_workflows.then_some(true),
@@ -374,7 +374,8 @@ impl Engine {
             self.stop_waiting(&earlier);
         }
         (job.kind, job.queue) = (self.intern_kind(&kind), self.intern_queue(&queue));
-        if let Some(at) = self.header.restored_at.filter(|_| job.workflow && !job.state.is_ended())
+        if let Some(at) =
+            self.header.restored_at.filter(|_| job.is_known_workflow() && !job.state.is_ended())
         {
             job.flow_mut().note_load(at);
         } else if let Some(flow) = job.flow.as_mut().filter(|_| self.header.restored_at.is_none()) {

@@ -65,9 +65,14 @@ pub(super) enum Choice {
 }
 
 impl Job {
+    /// A job that precedes the registration of its kind is known as a workflow only by its signals.
+    pub(super) fn is_known_workflow(&self) -> bool {
+        self.workflow || self.flow.is_some()
+    }
+
     /// Replaces an unfinished workflow that lacks signals or steps of `saved`, and has none that `saved` lacks.
     pub(super) fn compare_with(&self, saved: &Self) -> Choice {
-        if !self.workflow || self.state.is_ended() {
+        if !(self.is_known_workflow() || saved.is_known_workflow()) || self.state.is_ended() {
             return Choice::Keep;
         }
         let none = Flow::default();

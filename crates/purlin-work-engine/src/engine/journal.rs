@@ -205,7 +205,12 @@ impl Engine {
             self.check_capacity(0, bytes)?;
         }
         let mut job = self.take(id)?;
+        let restored_at = self.header.restored_at.filter(|at| job.created_at <= *at);
         let flow = job.flow_mut();
+        // The restore may not have known that the job is a workflow.
+        if let Some(at) = restored_at.filter(|_| flow.last_signal == 0 && flow.loads.is_none()) {
+            flow.note_load(at);
+        }
         flow.last_signal = flow.last_signal.wrapping_add(1);
         flow.signals.push(PendingSignal {
             number: flow.last_signal,

@@ -149,7 +149,9 @@ impl HistoryPart {
         for (job, own) in jobs {
             match own {
                 None => missing.push(job),
-                Some(own) if own.workflow && !own.state.is_ended() => workflows.extend(job.page),
+                Some(own) if job.detail.job.workflow && !own.state.is_ended() => {
+                    workflows.extend(job.page)
+                }
                 Some(_) => {}
             }
         }

@@ -224,6 +224,22 @@ fn a_workflow_with_its_own_signal_is_kept_and_reported_even_if_the_other_looks_e
 }
 
 #[test]
+fn a_workflow_that_precedes_its_kind_is_compared_too() {
+    for earlier in 0..2 {
+        let (mut original, mut copy) = (Driver::new(), Driver::new());
+        let id = original.add(NewJob::new("unregistered", "1"));
+        for _ in 0..earlier {
+            original.ok(signal(id, "approved"));
+        }
+        restore_into(&mut copy, &original);
+        for it in [&mut original, &mut copy] {
+            it.ok(signal(id, "approved"));
+        }
+        assert_eq!(restore_into(&mut copy, &original), [id], "{earlier} earlier signals");
+    }
+}
+
+#[test]
 fn a_later_generation_does_not_replace_a_workflow_that_has_consumed_its_own_signal() {
     let (mut original, mut copy) = (Driver::new(), Driver::new());
     let id = original.start(order());
