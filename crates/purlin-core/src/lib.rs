@@ -41,6 +41,8 @@ mod repoll;
 pub mod rng;
 #[doc(hidden)]
 pub mod sabotage;
+#[doc(hidden)]
+pub mod shape;
 pub mod text;
 pub mod time;
 pub mod trace;

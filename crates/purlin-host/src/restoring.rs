@@ -224,6 +224,8 @@ struct Inner {
     record: watch::Sender<Record>,
     /// The parts whose store this node has found empty.
     lost: parking_lot::Mutex<BTreeSet<&'static str>>,
+    /// The records of the running request that have failed without their page, each with the cause.
+    failures: parking_lot::Mutex<Vec<(String, String)>>,
     /// Held while the file is written.
     #[cfg(feature = "cluster")]
     saving: tokio::sync::Mutex<()>,
@@ -238,6 +240,7 @@ impl Default for Inner {
             is_unfinished: AtomicBool::new(false),
             record: watch::Sender::new(Record::default()),
             lost: parking_lot::Mutex::default(),
+            failures: parking_lot::Mutex::default(),
             #[cfg(feature = "cluster")]
             saving: tokio::sync::Mutex::default(),
             #[cfg(feature = "cluster")]
@@ -275,6 +278,17 @@ impl Restoring {
     #[must_use]
     pub fn is_merged(&self, kind: &str) -> bool {
         self.0.record.borrow().merged.iter().any(|it| it == kind)
+    }
+
+    /// Fails one record of a page. The restore continues with the other records and pages.
+    pub fn report_failure(&self, record: String, why: &str) {
+        self.0.failures.lock().push((record, why.to_owned()));
+    }
+
+    /// Returns the failures since the last call.
+    #[must_use]
+    pub fn take_failures(&self) -> Vec<(String, String)> {
+        std::mem::take(&mut self.0.failures.lock())
     }
 
     /// Explains why the caller must not use a store. `is_closed` gets the parts that are being restored.

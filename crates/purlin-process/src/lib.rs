@@ -91,7 +91,7 @@ pub mod process;
 pub mod registry;
 pub mod remote;
 #[doc(hidden)]
-pub use purlin_shape as shape;
+pub use purlin_core::shape;
 mod small_map;
 pub mod supervisor;
 pub mod system;

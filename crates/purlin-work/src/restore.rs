@@ -19,8 +19,6 @@ pub(crate) struct Progress {
     refused: BTreeSet<JobId>,
     /// The result of telling the store that a restore has begun.
     announced: Option<Result<(), WorkError>>,
-    /// The workflows that lack a signal of the backup.
-    diverged: Vec<JobId>,
 }
 
 /// Whether two stores have the same job under one id.
@@ -193,19 +191,16 @@ impl Work {
         restore.is_some_and(|it| it.restored_at.get("jobs/ids") == Some(&it.began_at))
     }
 
-    /// Returns the workflows that the loads since the last call have left without a signal of the backup.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn take_diverged(&self) -> Vec<JobId> {
-        std::mem::take(&mut self.inner.restore.lock().diverged)
-    }
-
+    /// Fails the workflows that `loads` have left without a signal of the backup.
     pub(crate) fn note_diverged(&self, loads: &[Reply]) {
+        let why = "the cluster's workflow has its own signals or steps, and lacks a signal of the backup: restore into a new \
+                   cluster, or run `purlin restore --abandon` and send that signal with a new key";
         for reply in loads {
             if let Reply::Diverged(ids) = reply
                 && self.restores_cut()
             {
-                self.inner.restore.lock().diverged.extend(ids);
+                ids.iter()
+                    .for_each(|id| self.inner.restoring.report_failure(format!("job {id}"), why));
             }
         }
     }

@@ -6,8 +6,8 @@
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
 use parking_lot::Mutex;
+use purlin_core::shape::{Error, Trailer, portable, write_postcard};
 use purlin_core::{Fnv1a, Instant, NodeName, postcard};
-use purlin_shape::{Error, Trailer, portable, write_postcard};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
@@ -143,7 +143,7 @@ impl<'a> Body<'a> {
     #[inline]
     pub(super) fn postcard(self) -> &'a [u8] {
         match self.form {
-            Form::Described => purlin_shape::stored::plain(self.bytes),
+            Form::Described => purlin_core::shape::stored::plain(self.bytes),
             _ => self.bytes,
         }
     }

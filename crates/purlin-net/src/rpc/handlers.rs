@@ -273,7 +273,8 @@ impl<R: Serialize, F: Future<Output = Result<R, Rejection>> + Send> HandlerFutur
 }
 
 type Running = Pin<Box<dyn HandlerFuture>>;
-type StartHandler<'a> = &'a dyn Fn(RpcContext, Body<'_>) -> Result<Running, purlin_shape::Error>;
+type StartHandler<'a> =
+    &'a dyn Fn(RpcContext, Body<'_>) -> Result<Running, purlin_core::shape::Error>;
 
 /// Runs handlers: catches their panics, and stops them when the caller cancels or times out.
 #[derive(Clone)]

@@ -357,8 +357,7 @@ pub(crate) async fn write(
             report.failed.insert(format!("capability {name}"), why);
         }
     }
-    #[cfg(feature = "work")]
-    report.failed.extend(super::jobs::diverged(host.node()));
+    report.failed.extend(host.node().host().restoring().take_failures());
     #[cfg(feature = "programs")]
     for (name, spec, constraints) in programs {
         let purlin::programs::programs::StoredSpec::V1(spec) = *spec;

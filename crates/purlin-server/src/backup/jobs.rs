@@ -167,15 +167,6 @@ pub(super) async fn write(node: &Node, page: &[u8]) -> Result<Vec<(String, Strin
     Ok(missing)
 }
 
-/// Returns the workflows of the last pages, also of the history, that the store has kept without a signal of the backup.
-pub(super) fn diverged(node: &Node) -> impl Iterator<Item = (String, String)> + use<> {
-    let jobs = node.host().started::<WorkCapability>();
-    let all = jobs.map(|it| it.parts().0.take_diverged()).unwrap_or_default();
-    let why = "the cluster's workflow has its own signals or steps, and lacks a signal of the backup: restore into a new \
-               cluster, or run `purlin restore --abandon` and send that signal with a new key";
-    all.into_iter().map(|id| (format!("job {id}"), why.to_owned()))
-}
-
 /// Returns the failure of the part if the store has refused `what`, which needs an upgrade of its Raft group. A cluster
 /// with a member of an earlier release can never take it, so its restore continues.
 async fn failure(

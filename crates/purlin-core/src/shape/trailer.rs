@@ -7,10 +7,10 @@
 //! Numbers are little-endian. Bytes without a trailer are the postcard of an earlier release. That postcard may end
 //! with a value that has a trailer, but then the length does not fit.
 
-use purlin_core::postcard;
+use crate::postcard;
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{
+use crate::shape::{
     Error, Signature, compare, named,
     positional::{add_names, left_over, write_postcard},
 };

@@ -3,7 +3,7 @@
 use serde::{Serialize, ser};
 
 use super::Token;
-use crate::Error;
+use crate::shape::Error;
 
 pub(crate) fn write<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) -> Result<(), Error> {
     value.serialize(&mut Writer(out))

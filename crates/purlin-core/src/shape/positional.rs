@@ -1,10 +1,10 @@
 //! Postcard, which has positions instead of names: a writer that refuses what it would misplace, and a translation
 //! to the encoding with names.
 
-use purlin_core::postcard;
+use crate::postcard;
 use serde::{Deserialize, Serialize, ser};
 
-use crate::{
+use crate::shape::{
     Error,
     named::{DEPTH_MAX, Token},
     tree::{Node, NodeId, Shape},

@@ -4,7 +4,7 @@
 
 use serde::{Serialize, ser};
 
-use crate::{
+use crate::shape::{
     Error,
     tree::{Member, Names, Node, NodeId, Shape},
 };

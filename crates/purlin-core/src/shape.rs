@@ -24,7 +24,7 @@ mod trailer;
 #[expect(missing_docs, reason = "most variants are the kinds of serde")]
 pub mod tree;
 
-use purlin_core::postcard;
+use crate::postcard;
 use std::fmt;
 
 pub use self::{

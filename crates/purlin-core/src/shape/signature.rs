@@ -2,14 +2,17 @@
 //!
 //! The table belongs to the process and not to a node, because a fingerprint identifies its signature everywhere.
 
-use std::{cell::Cell, collections::BTreeMap};
+use std::{
+    cell::Cell,
+    collections::BTreeMap,
+    sync::{PoisonError, RwLock},
+};
 
-use parking_lot::RwLock;
-use purlin_core::Fnv1a;
-use purlin_core::postcard;
+use crate::Fnv1a;
+use crate::postcard;
 use serde::de::DeserializeOwned;
 
-use crate::{probe::shape_of, tree::Shape};
+use crate::shape::{probe::shape_of, tree::Shape};
 
 /// The limit of the encoded signatures that other nodes have sent. Beyond it, their values of other types are refused.
 const FOREIGN_BYTES_MAX: usize = 8 << 20;
@@ -65,12 +68,12 @@ impl Signature {
 
     #[cold]
     fn of_type(id: usize, slot: usize, probe: Probe) -> &'static Self {
-        let known = TABLE.read().by_type.get(&id).copied();
+        let known = TABLE.read().unwrap_or_else(PoisonError::into_inner).by_type.get(&id).copied();
         let signature = known.unwrap_or_else(|| {
             let [value, reply] = probe();
             let encoded = postcard::to_vec(&(&value.0, &reply.0)).expect("a shape is plain data");
             let own = Self::new((value.0, reply.0), value.1 || reply.1, encoded);
-            let mut table = TABLE.write();
+            let mut table = TABLE.write().unwrap_or_else(PoisonError::into_inner);
             let own = *table.by_type.entry(id).or_insert_with(|| Box::leak(Box::new(own)));
             table.by_fingerprint.insert(own.fingerprint, own);
             own
@@ -86,7 +89,12 @@ impl Signature {
     /// Returns the signature with `fingerprint`, if this process has used or learnt it.
     #[must_use]
     pub fn find(fingerprint: u64) -> Option<&'static Self> {
-        TABLE.read().by_fingerprint.get(&fingerprint).copied()
+        TABLE
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .by_fingerprint
+            .get(&fingerprint)
+            .copied()
     }
 
     /// Remembers the result of another node's [`Signature::encoded`], unless it is malformed or the table is full.
@@ -94,7 +102,10 @@ impl Signature {
         if Self::find(Fnv1a::hash(encoded)).is_none()
             && let Ok(shapes) = postcard::from_bytes(encoded)
         {
-            let (foreign, mut table) = (Self::new(shapes, false, encoded.to_vec()), TABLE.write());
+            let (foreign, mut table) = (
+                Self::new(shapes, false, encoded.to_vec()),
+                TABLE.write().unwrap_or_else(PoisonError::into_inner),
+            );
             if table.foreign_bytes + encoded.len() <= FOREIGN_BYTES_MAX {
                 table.foreign_bytes += encoded.len();
                 table

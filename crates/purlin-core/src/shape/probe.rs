@@ -14,7 +14,7 @@ use std::{
 use serde::de::DeserializeOwned;
 
 use self::deserializer::{Probe, SAMPLES};
-use crate::tree::{Member, Names, Node, NodeId, Shape};
+use crate::shape::tree::{Member, Names, Node, NodeId, Shape};
 
 const DEPTH_MAX: usize = 64;
 const NODES_MAX: usize = 20_000;

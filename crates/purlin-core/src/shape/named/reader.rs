@@ -1,6 +1,6 @@
 //! Reads a value by its names. It fails instead of dropping a value, rounding a number or reinterpreting bytes.
 
-use purlin_core::postcard;
+use crate::postcard;
 use serde::de::{
     DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, Error as _, IgnoredAny, MapAccess,
     SeqAccess, Unexpected, VariantAccess, Visitor,
@@ -8,7 +8,7 @@ use serde::de::{
 };
 
 use super::{DEPTH_MAX, Token, dropped};
-use crate::{
+use crate::shape::{
     Error,
     positional::left_over,
     tree::{Names, split},

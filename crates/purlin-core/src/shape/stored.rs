@@ -2,10 +2,10 @@
 //!
 //! In memory, such a value has a trailer. Its description is `(form, signature, tokens)` in postcard.
 
-use purlin_core::{Fnv1a, postcard};
+use crate::{Fnv1a, postcard};
 use serde::de::DeserializeOwned;
 
-use crate::{
+use crate::shape::{
     Error, Signature, Trailer,
     trailer::{self, HAS_POSTCARD, HAS_TOKENS},
     tree::{Member, Node, NodeId, Shape},

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::{
+use crate::shape::{
     Error,
     tree::{Member, Node, NodeId, Shape},
 };
@@ -77,7 +77,7 @@ fn fields(
     let may_be_empty =
         |it: &Member| matches!(writer.get(it.node).1, Node::Option(_) | Node::Unit | Node::Unknown);
     if let Some(field) = written.iter().find(|it| lacks(read, it) && !may_be_empty(it)) {
-        return Err(crate::named::dropped(name, &field.names));
+        return Err(crate::shape::named::dropped(name, &field.names));
     }
     match read.iter().find(|it| lacks(written, it) && !it.is_optional) {
         Some(field) => Err(Error::new(format_args!("missing field `{}`", field.names)).at(name)),

@@ -2,10 +2,10 @@
 //!
 //! Each begins with the postcard that an earlier release would have written. That release ignores the rest.
 
-use purlin_core::postcard;
+use crate::postcard;
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{
+use crate::shape::{
     Error, Signature, Trailer, named,
     positional::{add_names, write_postcard},
     trace,

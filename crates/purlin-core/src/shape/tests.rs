@@ -6,11 +6,11 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use crate::postcard;
 use proptest::prelude::*;
-use purlin_core::postcard;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::*;
+use crate::shape::*;
 
 trait Value: Serialize + DeserializeOwned + 'static {}
 impl<T: Serialize + DeserializeOwned + 'static> Value for T {}

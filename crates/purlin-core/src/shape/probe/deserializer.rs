@@ -14,7 +14,7 @@ use serde::de::{
 };
 
 use super::{Found, Step};
-use crate::tree::Node;
+use crate::shape::tree::Node;
 
 /// Texts and bytes that a type may accept. The second pair fits times and UUIDs.
 pub(super) const SAMPLES: [(&str, &[u8]); 2] = [("a", b""), ("1970-01-01T00:00:00Z", &[0; 16])];

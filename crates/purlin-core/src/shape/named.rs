@@ -7,11 +7,11 @@ mod writer;
 
 use std::fmt::Display;
 
-use purlin_core::postcard;
+use crate::postcard;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::{reader::read, writer::write};
-use crate::Error;
+use crate::shape::Error;
 
 /// The deepest nesting that is read, so that no input overflows the stack.
 pub(crate) const DEPTH_MAX: usize = 128;
