@@ -55,7 +55,7 @@ pub const KNOWN: &[Known] = &[
             (Violation::CountedTwice, "booked orders"),
             (Violation::Outage, "has missed the positions"),
         ],
-        replay: ("0:packet-loss:616 2600:lose-majority:446", 32),
+        replay: ("0:packet-loss:616 2600:lose-majority:446", 17),
     },
     Known {
         fault: "A recovery commits an event that the lost leader had replaced",
