@@ -3,7 +3,7 @@
 //! The record cannot be in a Raft group, because a cluster may have none. Each node keeps it in a file, and
 //! `spread` sends it to the others.
 
-mod disk;
+mod holder;
 mod marks;
 #[cfg(feature = "cluster")]
 mod spread;
@@ -22,7 +22,7 @@ use std::{
 
 use purlin_core::watch;
 
-pub use self::{disk::Disk, marks::Mark};
+pub use self::{holder::Disk, marks::Mark};
 #[cfg(feature = "cluster")]
 pub use self::{
     spread::Unaware,

@@ -148,8 +148,8 @@ impl<A: Aggregate> Loaded<A> {
         let is_same_shape = |rest: &[u8]| rest.is_empty() || rest == fingerprint::<A>();
         if let Some(Ok((Snapshot { snapshot_version, code, version, position, json }, rest))) =
             record.as_ref().map(|record| postcard::take_from_bytes(&record.value))
-            && let is_current = (snapshot_version, code) == (A::SNAPSHOT_VERSION, A::CODE)
-            && is_same_shape(rest)
+            && let is_current = (snapshot_version, code, is_same_shape(rest))
+                == (A::SNAPSHOT_VERSION, A::CODE, true)
             && (is_current || is_truncated)
             && (self.version + 1..=until).contains(&version)
         {
