@@ -72,8 +72,7 @@ impl Shape {
         Self::of::<T>(name, Encoding::Json)
     }
 
-    /// Describes a type that is read by position: the request or reply of an `Rpc` method, or the arguments of a child
-    /// that release 0.1.2 has started.
+    /// Describes a type that is read by position: the arguments of a child that release 0.1.2 has started.
     pub fn postcard<T: DeserializeOwned>(name: &str) -> Self {
         Self::of::<T>(name, Encoding::Postcard)
     }
