@@ -86,8 +86,6 @@ pub use self::{
     typed::distinct,
 };
 #[doc(hidden)]
-pub use self::{
-    query::FormerQueries, subjects::restore::KEY_CONFLICT, subscription::state::OtherTypes,
-};
+pub use self::{query::FormerQueries, subscription::state::OtherTypes};
 #[doc(hidden)]
 pub use {self::typed::linked, purlin_core::event_types::submit as link};

@@ -42,12 +42,22 @@ pub(crate) struct Saved {
     /// scope would otherwise get the same floor.
     #[serde(default)]
     pub(crate) lead_us: u64,
-    /// The Unix time of the backup, in the copy of this record that precedes the events. Otherwise 0.
+    /// In the copy of this record that precedes the events, the earliest Unix time whose floor is above them. Otherwise 0.
     #[serde(default)]
     pub(crate) early_at_us: u64,
     /// Whether all members of the original cluster could skip positions. The restore then fails if it cannot.
     #[serde(default)]
     pub(crate) is_cut: bool,
+}
+
+impl Saved {
+    /// Returns the copy that precedes the events of a backup at `at_us`.
+    pub(crate) fn early(self, head: u64, at_us: u64) -> Self {
+        let above_head_ms = CLOCK_START_MS + (head + SKIPPED_MIN).div_ceil(POSITIONS_PER_MS);
+        let early_at_us = at_us.min(above_head_ms.saturating_mul(1_000));
+        // Only a scope that has its events can tell which of the ranges are still lost.
+        Self { skips: Skips::default(), early_at_us, ..self }
+    }
 }
 
 /// Returns the position that belongs to a time.
@@ -168,6 +178,20 @@ mod tests {
             assert!(first > head + SKIPPED_MIN && second == first + 100_000, "{first} {second}");
         }
         assert_eq!(Skips::default().saved(5, YEAR_2027_US, true).lead_us, 0);
+    }
+
+    #[test]
+    fn the_early_floor_is_above_the_backups_head_if_the_clock_is_behind() {
+        let behind_us = YEAR_2027_US - 86_400_000_000;
+        let early_floor = |head, at_us: u64| {
+            let saved = Skips::default().saved(head, YEAR_2027_US, true).early(head, YEAR_2027_US);
+            floor(0, &[at_us.max(saved.early_at_us) + saved.lead_us])
+        };
+        let now = clock(YEAR_2027_US);
+        for head in [5, now - 10_000_000, now, now + (1 << 40)] {
+            assert!(early_floor(head, behind_us) >= head + SKIPPED_MIN, "{head}");
+        }
+        assert!(early_floor(5, behind_us) < early_floor(5, behind_us + 1_000_000));
     }
 
     #[test]

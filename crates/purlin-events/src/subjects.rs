@@ -2,6 +2,8 @@
 //!
 //! Stored data is the format version 1, a tag of 16 bytes and a ChaCha20-Poly1305 ciphertext. The tag
 //! is an HMAC of the data, and selects the message's key. A repeated append thus gives the same bytes.
+//!
+//! A restore can bring another key of a subject. That one then encrypts new events, and the further keys still open theirs.
 
 pub(crate) mod restore;
 
@@ -22,8 +24,12 @@ use crate::{
 pub(crate) const PREFIX: &str = "k/";
 /// The records that keep a restore from bringing a deleted key back. Each is named after a hash of that key.
 pub(crate) const ERASURES: &str = "e/";
+/// The records that hold the further keys of a subject, encrypted with its first key. So release 0.1.2, which deletes
+/// only that one, forgets them all.
+const FURTHER: &str = "l/";
 const FORMAT: u8 = 1;
 const TAG_BYTES: usize = 16;
+const SECRET_BYTES: usize = 32;
 
 struct Key(hmac::Key);
 
@@ -55,7 +61,7 @@ impl Key {
         [&[FORMAT], tag, &data].concat()
     }
 
-    /// Returns `None` for data of an earlier key of the subject.
+    /// Returns `None` for data of another key of the subject.
     fn open(&self, sealed: &[u8]) -> Option<Vec<u8>> {
         let (tag, data) = sealed.strip_prefix(&[FORMAT])?.split_at_checked(TAG_BYTES)?;
         let (cipher, nonce) = self.cipher(tag);
@@ -68,6 +74,23 @@ fn erasure_of(secret: &[u8]) -> String {
     let hash = Key::new(secret).sign(2, &[]);
     let start = hash.as_ref().first_chunk().expect("a SHA-256 tag has 32 bytes");
     format!("{ERASURES}{:032x}", u128::from_be_bytes(*start))
+}
+
+/// Returns the first key of a subject, and the keys in its record `further`.
+fn open_all(first: Bytes, further: Option<&Bytes>) -> Vec<Bytes> {
+    let further = further.and_then(|it| Key::new(&first).open(it)).unwrap_or_default();
+    [first].into_iter().chain(further.chunks(SECRET_BYTES).map(Bytes::copy_from_slice)).collect()
+}
+
+/// Makes `secrets` the keys of `subject`, if its first key still has `version`.
+fn store(commit: &mut Commit, subject: &str, version: u64, secrets: &[Bytes]) {
+    let further = match secrets {
+        [] | [_] => None,
+        [first, further @ ..] => Some(Key::new(first).seal(&further.concat()).into()),
+    };
+    commit.checks.push((format!("{PREFIX}{subject}"), version));
+    commit.writes.push((format!("{PREFIX}{subject}"), secrets.first().cloned()));
+    commit.writes.push((format!("{FURTHER}{subject}"), further));
 }
 
 impl Scope {
@@ -84,11 +107,15 @@ impl Scope {
     #[purlin_macros::compiled_once]
     pub async fn forget(&self, subject: &str) -> Result<bool, EventError> {
         check_text("the subject", subject)?;
-        let key = format!("{PREFIX}{subject}");
-        while let Some(stored) = self.record(&key, Freshness::Latest).await? {
-            let erasure = (erasure_of(&stored.value), Some(Bytes::from_static(&[FORMAT])));
-            let checks = vec![(key.clone(), stored.version)];
-            if self.commit(&Commit { checks, writes: vec![(key.clone(), None), erasure] }).await? {
+        let subjects = BTreeSet::from([subject]);
+        while let Some((version, secrets)) =
+            self.all_keys(&subjects, Freshness::Latest).await?.remove(subject)
+        {
+            let erasures =
+                secrets.iter().map(|it| (erasure_of(it), Some(Bytes::from_static(&[FORMAT]))));
+            let mut commit = Commit { checks: Vec::new(), writes: erasures.collect() };
+            store(&mut commit, subject, version, &[]);
+            if self.commit(&commit).await? {
                 return Ok(true);
             }
         }
@@ -106,7 +133,7 @@ impl Scope {
             let keys = self.keys(&subjects, Freshness::Latest).await?;
             let mut commit = Commit::default();
             for subject in subjects.iter().filter(|it| !keys.contains_key(**it)).take(1_000) {
-                let mut secret = vec![0; 32];
+                let mut secret = vec![0; SECRET_BYTES];
                 let filled = ring::rand::SystemRandom::new().fill(&mut secret);
                 filled.expect("the operating system gives randomness after boot");
                 commit.checks.push((format!("{PREFIX}{subject}"), 0));
@@ -136,13 +163,43 @@ impl Scope {
             return Ok(());
         }
         let keys = Box::pin(self.keys(&subjects, age)).await?;
+        let mut unopened = Vec::new();
         for event in events {
             let Some(subject) = event.subject() else { continue };
-            let data = keys.get(subject).and_then(|key| key.open(event.data()));
-            event.is_forgotten = data.is_none();
-            event.replace(Field::Data, &data.unwrap_or_default());
+            match keys.get(subject).map(|key| key.open(event.data())) {
+                Some(None) => unopened.push(event),
+                data => reveal(event, data.flatten()),
+            }
+        }
+        let subjects = unopened.iter().filter_map(|it| it.subject()).collect();
+        let all = Box::pin(self.all_keys(&subjects, age)).await?;
+        for event in unopened {
+            let secrets =
+                event.subject().and_then(|it| all.get(it)).into_iter().flat_map(|it| &it.1);
+            let data = secrets.map(|it| Key::new(it)).find_map(|key| key.open(event.data()));
+            reveal(event, data);
         }
         Ok(())
+    }
+
+    /// Returns all keys of each subject that has one, with the version of its first key.
+    async fn all_keys(
+        &self,
+        subjects: &BTreeSet<&str>,
+        age: Freshness,
+    ) -> Result<BTreeMap<String, (u64, Vec<Bytes>)>, EventError> {
+        let names =
+            subjects.iter().flat_map(|it| [format!("{PREFIX}{it}"), format!("{FURTHER}{it}")]);
+        let records = self.records(&Vec::from_iter(names), age).await?;
+        let keys =
+            subjects.iter().zip(records.as_chunks().0).filter_map(|(subject, [first, further])| {
+                let (first, further) = (first.as_ref()?, further.as_ref().map(|it| &it.value));
+                Some((
+                    (*subject).to_owned(),
+                    (first.version, open_all(first.value.clone(), further)),
+                ))
+            });
+        Ok(keys.collect())
     }
 
     async fn keys(
@@ -154,6 +211,12 @@ impl Scope {
         let records = self.records(&names, age).await?.into_iter().flatten();
         Ok(records.map(|it| (it.key[PREFIX.len()..].to_owned(), Key::new(&it.value))).collect())
     }
+}
+
+/// Gives `event` its decrypted data, or marks it as forgotten.
+fn reveal(event: &mut Event, data: Option<Vec<u8>>) {
+    event.is_forgotten = data.is_none();
+    event.replace(Field::Data, &data.unwrap_or_default());
 }
 
 /// A key whose creation has an unknown outcome is harmless, and no event was sent yet.

@@ -24,9 +24,6 @@ const RECORD_EVERY: Duration = Duration::from_secs(2);
 const TRIES_MAX: u32 = 3;
 /// A later page of these capabilities needs nothing that the node remembers of an earlier one.
 const RESUMED: [&str; 3] = ["events", "tables", "shards"];
-/// The failures that concern only some records, so that the later pages of their part are still restored.
-const SINGLE_RECORDS: [&str; 2] =
-    [purlin::work::backup::ROWS_REFUSED, purlin::events::KEY_CONFLICT];
 pub(super) const PIPELINES: &str = "pipelines";
 
 pub(super) struct Upload<'a> {
@@ -163,7 +160,8 @@ impl Upload<'_> {
         if parts.is_empty() {
             parts = BTreeSet::from([capability]);
         }
-        let stops = |why: &&String| !SINGLE_RECORDS.iter().any(|it| why.contains(it));
+        // Refused rows concern only themselves, so the later pages of their part are still restored.
+        let stops = |why: &&String| !why.contains(purlin::work::backup::ROWS_REFUSED);
         let earlier = parts.iter().find_map(|it| self.failed.get(it).filter(stops));
         let (mut reason, mut tries) = (earlier.cloned(), 1);
         while reason.is_none() {

@@ -324,27 +324,41 @@ fn a_newer_backup_erases_the_key_of_a_subject_and_brings_its_next_one() {
 }
 
 #[test]
-fn overwrite_replaces_only_the_keys_of_subjects_that_open_no_event() {
+fn overwrite_keeps_both_keys_of_a_subject_until_each_is_erased() {
     let (old, new) = (Cluster::start(1), Cluster::start(1));
     let (old, new) = (&old.sandbox, &new.sandbox);
+    let file = |name: &str| old.path(name).display().to_string();
     let restore = |name: &str| {
-        old.expect_exit(0, &format!("backup {name}"));
-        let file = old.path(name).display().to_string();
-        new.expect_exit(0, &format!("restore {file} --only events/default --overwrite"));
+        new.expect_exit(0, &format!("restore {} --only events/default --overwrite", file(name)));
+    };
+    let readable = || {
+        let events = new.expect_exit(0, "eventstore read");
+        let all = ["old-ada", "old-bob", "old-cy", "new-ada", "new-bob", "new-cy"];
+        Vec::from_iter(all.into_iter().filter(|it| events.contains(it))).join(" ")
     };
     old.wait_for_output("eventstore append a Opened 1", "");
+    old.expect_exit(0, "backup monday");
     new.wait_for_output("kv ls", "");
     restore("monday");
-    // A refused append leaves its key, once in each cluster.
-    for (stores, refuses, subject) in [(old, new, "ada"), (new, old, "bob")] {
-        stores.expect_exit(
-            0,
-            &format!(r#"eventstore append a Named "{subject}-data" --subject {subject}"#),
-        );
-        refuses
-            .expect_exit(1, &format!("eventstore append a Named 1 --subject {subject} --expect 7"));
-        restore(subject);
+    for (cluster, side) in [(old, "old"), (new, "new")] {
+        for it in ["ada", "bob", "cy"] {
+            let append = format!(r#"eventstore append {side} Named "{side}-{it}" --subject {it}"#);
+            cluster.expect_exit(0, &append);
+        }
     }
-    let events = new.expect_exit(0, "eventstore read");
-    assert!(events.contains("ada-data") && events.contains("bob-data"), "{events}");
+    old.expect_exit(0, "backup tuesday");
+    new.expect_exit(0, &format!("backup {}", file("before")));
+    restore("tuesday");
+    assert_eq!(readable(), "old-ada old-bob old-cy new-ada new-bob new-cy");
+    new.expect_exit(0, &format!("backup {}", file("after")));
+    new.expect_exit(0, &format!("restore {} --only events/default --as copy", file("after")));
+    assert!(new.expect_exit(0, "eventstore read --scope copy").contains("new-ada"));
+
+    new.expect_exit(0, "eventstore forget ada");
+    old.expect_exit(0, "eventstore forget bob");
+    old.expect_exit(0, "backup wednesday");
+    for name in ["wednesday", "after", "before"] {
+        restore(name);
+        assert_eq!(readable(), "old-cy new-bob new-cy", "{name}");
+    }
 }

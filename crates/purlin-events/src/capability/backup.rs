@@ -231,11 +231,12 @@ impl Step {
                 (Vec::new(), Some((scope, Piece::Subscription(state.name().to_owned(), records))))
             }
             Self::Records { scope, prefix, after, is_early } => {
-                let records =
+                let mut records =
                     scope.scan((&prefix, &after), RECORDS_PER_PAGE, Freshness::Latest).await?;
                 let Some(after) = records.last().map(|it| it.key.clone()) else {
                     return Ok((Vec::new(), None));
                 };
+                records.extend(scope.further_keys(&records).await?);
                 let records = records.into_iter().map(|it| (it.key, Some(it.value))).collect();
                 let piece =
                     if is_early { Piece::EarlyKeys(records) } else { Piece::Records(records) };
@@ -269,9 +270,7 @@ impl Step {
                 let (head, mut commit) = (scope.info().await?.head, Commit::default());
                 let mut saved = scope.skips().await?.saved(head, scope.now_ms() * 1_000, is_cut);
                 if is_early {
-                    // Only a scope that has its events can tell which of the ranges are still lost.
-                    saved.skips.ranges.clear();
-                    saved.early_at_us = scope.now_ms() * 1_000;
+                    saved = saved.early(head, scope.now_ms() * 1_000);
                 }
                 commit.put(skips::KEY.to_owned(), &saved);
                 (Vec::new(), Some((scope, Piece::Records(commit.writes))))
@@ -329,7 +328,7 @@ async fn write(scope: &Scope, piece: Piece, at_us: u64) -> Result<(), EventError
                 commit.put(first_event::KEY.to_owned(), &first);
                 scope.commit(&commit).await?;
             }
-            scope.delete_unused_keys().await
+            Ok(())
         }
         Piece::Records(writes) if writes.first().is_some_and(|it| it.0 == skips::KEY) => {
             let saved =
@@ -338,8 +337,7 @@ async fn write(scope: &Scope, piece: Piece, at_us: u64) -> Result<(), EventError
             if saved.early_at_us > 0 {
                 Box::pin(scope.delete_erased_keys()).await?;
             }
-            // A skip ignores a repeated time. If the clock is behind, the last piece must still raise the floor above the head.
-            backend.skip(at_us - u64::from(at_us < saved.early_at_us), saved).await
+            backend.skip(at_us.max(saved.early_at_us), saved).await
         }
         Piece::Records(writes) | Piece::EarlyKeys(writes) => {
             Box::pin(scope.restore_records(writes)).await
