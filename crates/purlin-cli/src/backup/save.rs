@@ -267,6 +267,7 @@ fn commit(
         });
     file.sync()?;
     if let Some(kept) = &kept {
+        fs::remove_file(kept).ok();
         // The link leaves no moment without the file, but not all file systems have links.
         fs::hard_link(&path, kept).or_else(|_| fs::rename(&path, kept))?;
     }

@@ -78,9 +78,10 @@ pub fn read_page(page: Page, edit: &Edit, contents: &mut Contents) -> Result<Opt
             events.iter().for_each(|it| tally.digest((it.position, it.version, comparable(it))));
         }
         Piece::Records(records) => {
-            for key in records.iter().filter(|it| it.0.starts_with(subjects::PREFIX)) {
+            // A refused append leaves a key, so even an empty scope can have more than the backup.
+            for (subject, secrets) in subjects::restore::keys_in(records) {
                 tally.count("subject", 1);
-                tally.digest(key);
+                secrets.iter().for_each(|secret| tally.list_detail((subject, secret), true));
             }
         }
         Piece::Head(_) | Piece::Emptied(_) | Piece::Origin(..) | Piece::EarlyKeys(_) => {}

@@ -11,6 +11,15 @@ use crate::{
     scope::RECORDS_PER_PAGE,
 };
 
+/// Returns the subjects in a page of records of a backup, each with all its keys.
+pub(crate) fn keys_in(page: &[(String, Option<Bytes>)]) -> BTreeMap<&str, Vec<Bytes>> {
+    let under = |prefix| {
+        page.iter().filter_map(move |it| Some((it.0.strip_prefix(prefix)?, it.1.as_ref()?)))
+    };
+    let further = BTreeMap::from_iter(under(FURTHER));
+    under(PREFIX).map(|it| (it.0, open_all(it.1.clone(), further.get(it.0).copied()))).collect()
+}
+
 impl Scope {
     /// Reads the further keys of the subjects of `keys`. A backup has both in one page.
     pub(crate) async fn further_keys(&self, keys: &[Record]) -> Result<Vec<Record>, EventError> {
@@ -39,16 +48,11 @@ impl Scope {
         &self,
         writes: Vec<(String, Option<Bytes>)>,
     ) -> Result<(), EventError> {
-        if !writes.iter().any(|it| it.0.starts_with(PREFIX)) {
-            return self.commit(&Commit { checks: Vec::new(), writes }).await.map(drop);
+        let keys = keys_in(&writes);
+        if !keys.is_empty() {
+            return self.merge_keys(&keys).await;
         }
-        let records = BTreeMap::from_iter(writes);
-        let subjects = records.iter().filter_map(|(name, secret)| {
-            let subject = name.strip_prefix(PREFIX)?;
-            let further = records.get(&format!("{FURTHER}{subject}")).and_then(Option::as_ref);
-            Some((subject, open_all(secret.clone()?, further)))
-        });
-        self.merge_keys(&subjects.collect()).await
+        self.commit(&Commit { checks: Vec::new(), writes }).await.map(drop)
     }
 
     /// Puts the keys of `added` before those that their subjects have, and drops the erased ones of both.

@@ -46,6 +46,7 @@ fn the_key_of_a_refused_append_does_not_hide_restored_events() {
     old.sandbox.expect_exit(0, append);
     old.sandbox.expect_exit(0, &format!("backup {}", file.display()));
     new.sandbox.expect_exit(1, &format!("{append} --expect 1"));
+    new.sandbox.expect_exit(1, "eventstore append a Named 7 --subject zoe --expect 1");
     new.sandbox.expect_exit(0, &format!("restore {} --overwrite", file.display()));
     let export = |cluster: &Cluster| cluster.sandbox.expect_exit(0, "eventstore export");
     assert_eq!(export(&new), export(&old));
