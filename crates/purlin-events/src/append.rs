@@ -207,7 +207,7 @@ impl Append {
         }
         command.bodies()?;
         if !sealed.is_empty() {
-            Box::pin(scope.seal(&mut command.events, &sealed)).await?;
+            command.keys = Box::pin(scope.seal(&mut command.events, &sealed)).await?;
             command.bodies()?;
         }
         command.nonce = scope.random();

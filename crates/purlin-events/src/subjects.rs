@@ -6,12 +6,14 @@
 //! A restore can bring another key of a subject. That one then encrypts new events, and the further keys still open theirs.
 
 pub(crate) mod restore;
+mod used;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use ring::{aead, hmac, rand::SecureRandom as _};
 
+pub(crate) use self::used::UsedKeys;
 use crate::{
     Event, EventError, Scope,
     append::Draft,
@@ -46,6 +48,12 @@ impl Key {
         context.sign()
     }
 
+    fn hash(&self) -> String {
+        let hash = self.sign(2, &[]);
+        let start = hash.as_ref().first_chunk().expect("a SHA-256 tag has 32 bytes");
+        format!("{:032x}", u128::from_be_bytes(*start))
+    }
+
     fn cipher(&self, tag: &[u8]) -> (aead::LessSafeKey, aead::Nonce) {
         let key = aead::UnboundKey::new(&aead::CHACHA20_POLY1305, self.sign(1, tag).as_ref())
             .expect("a SHA-256 tag has the 32 bytes of a key");
@@ -71,9 +79,7 @@ impl Key {
 
 /// Returns the name of the record which says that the key `secret` is deleted.
 fn erasure_of(secret: &[u8]) -> String {
-    let hash = Key::new(secret).sign(2, &[]);
-    let start = hash.as_ref().first_chunk().expect("a SHA-256 tag has 32 bytes");
-    format!("{ERASURES}{:032x}", u128::from_be_bytes(*start))
+    format!("{ERASURES}{}", Key::new(secret).hash())
 }
 
 /// Returns the first key of a subject, and the keys in its record `further`.
@@ -127,7 +133,7 @@ impl Scope {
         &self,
         drafts: &mut [Draft],
         sealed: &[(usize, &str)],
-    ) -> Result<(), EventError> {
+    ) -> Result<UsedKeys, EventError> {
         let subjects: BTreeSet<&str> = sealed.iter().map(|(_, subject)| *subject).collect();
         let keys = loop {
             let keys = self.keys(&subjects, Freshness::Latest).await?;
@@ -149,7 +155,7 @@ impl Scope {
             let data = keys[*subject].seal(body.field(Field::Data));
             drafts[*at].body = Bytes::from(body.with(Field::Data, &data));
         }
-        Ok(())
+        Ok(UsedKeys(keys.into_iter().map(|(subject, key)| (subject, key.hash())).collect()))
     }
 
     /// Decrypts the events that have a subject, or marks them as forgotten.

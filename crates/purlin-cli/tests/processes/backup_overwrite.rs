@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::{
     backup::{with_backup_of, with_data, with_history, with_small_memory},
-    monitoring::request,
+    monitoring::{request, request_with_body},
     support::{Cluster, Sandbox, TIMEOUT, code_and_output, wait_until},
 };
 
@@ -361,4 +361,43 @@ fn overwrite_keeps_both_keys_of_a_subject_until_each_is_erased() {
         restore(name);
         assert_eq!(readable(), "old-cy new-bob new-cy", "{name}");
     }
+}
+
+#[test]
+fn an_event_of_an_outbox_is_a_dead_letter_until_its_key_is_restored_or_erased() {
+    let (cluster, new) = (Cluster::start(1), Cluster::start(1));
+    let (old, new) = (&cluster.sandbox, &new.sandbox);
+    let file = old.path("waiting").display().to_string();
+    old.wait_for_output("eventstore append a Opened 1", "");
+    // The outbox waits during the pause.
+    for command in ["table create t --key id", "backup first", "restore first --overwrite --paused"]
+    {
+        old.expect_exit(0, command);
+    }
+    let event =
+        |it| serde_json::json!({ "type": "Named", "subject": it, "data": format!("{it}-data") });
+    let transaction = serde_json::json!({
+        "operations": [{ "table": "t", "put": { "id": 1 } }],
+        "append": [{ "scope": "default", "events": [event("ada"), event("bob")] }],
+    });
+    let headers = "content-type: application/json\r\n";
+    request_with_body(
+        cluster.http_port,
+        "POST",
+        "/v1/tables-txn",
+        headers,
+        &transaction.to_string(),
+    )
+    .unwrap();
+    old.expect_exit(0, "eventstore forget bob");
+    old.expect_exit(0, &format!("backup {file}"));
+
+    new.wait_for_output("kv ls", "");
+    new.expect_exit(0, &format!("restore {file} --only tables"));
+    new.wait_for_output("table query _outbox_dead --output json", "has lost the key");
+    new.expect_exit(0, &format!("restore {file} --only events"));
+    new.expect_exit(0, "table export _outbox_dead dead.jsonl");
+    new.expect_exit(0, "table import _outbox dead.jsonl");
+    new.wait_for_output("eventstore read", "ada-data");
+    assert!(new.expect_exit(0, "eventstore read").contains("(forgotten)"));
 }

@@ -26,11 +26,21 @@ const REQUIRED: &str = "PURLIN_PROMTOOL_REQUIRED";
 
 /// Sends a request with the extra `headers`. Returns the body if the status is 200.
 pub(crate) fn request(port: u16, method: &str, path: &str, headers: &str) -> Option<String> {
+    request_with_body(port, method, path, headers, "")
+}
+
+pub(crate) fn request_with_body(
+    port: u16,
+    method: &str,
+    path: &str,
+    headers: &str,
+    body: &str,
+) -> Option<String> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let head = format!("host: localhost:{port}\r\norigin: http://localhost:{port}\r\n{headers}");
-    let head = format!("{head}connection: close\r\ncontent-length: 0\r\n");
-    write!(stream, "{method} {path} HTTP/1.1\r\n{head}\r\n").ok()?;
+    let head = format!("{head}connection: close\r\ncontent-length: {}\r\n", body.len());
+    write!(stream, "{method} {path} HTTP/1.1\r\n{head}\r\n{body}").ok()?;
     let mut response = String::new();
     stream.read_to_string(&mut response).ok()?;
     Some(response.strip_prefix("HTTP/1.1 200")?.split_once("\r\n\r\n")?.1.to_owned())

@@ -1,7 +1,7 @@
 //! The appends of the transactions of tables.
 //!
 //! The item of an outbox is a list of events, each with the fields of its body. The data of a subject is already
-//! encrypted, so the table's files hold nothing that outlasts [`Scope::forget`].
+//! encrypted, so the table's files hold nothing that outlasts [`Scope::forget`]. Only the scope has the key.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -17,7 +17,9 @@ use serde::{Deserialize, Serialize};
 use super::{Append, AppendCommand, Draft};
 use crate::{
     EventError, EventStore, Expected, Scope,
+    backend::Freshness,
     event::body::{self, Body, FIELDS, Field},
+    subjects::UsedKeys,
 };
 
 const EVENTS: &str = "events";
@@ -35,6 +37,8 @@ const NAMED: [(&str, Field); FIELDS] = [
 ];
 /// Replaces `data` if that is no text.
 const BINARY: &str = "data_base64";
+/// Identifies the key that has encrypted the data.
+const KEY_HASH: &str = "key_hash";
 
 #[derive(Serialize, Deserialize)]
 struct Item {
@@ -74,7 +78,8 @@ async fn encode(mut append: Append, row: String) -> Result<Json, TableError> {
         false => StoreError::Unavailable(format!("cannot prepare the append: {error}")).into(),
     };
     let command = append.prepare().await.map_err(refuse)?;
-    Json::from_value(&Vec::from_iter(command.bodies().map_err(refuse)?.iter().map(Item::of)))
+    let bodies = command.bodies().map_err(refuse)?;
+    Json::from_value(&Vec::from_iter(bodies.iter().map(|it| Item::of(it, &command.keys))))
 }
 
 fn is_refusal(error: &EventError) -> bool {
@@ -82,13 +87,19 @@ fn is_refusal(error: &EventError) -> bool {
 }
 
 impl Item {
-    fn of(body: &Body<&[u8]>) -> Self {
+    fn of(body: &Body<&[u8]>, keys: &UsedKeys) -> Self {
         let present = NAMED.into_iter().filter(|(_, field)| !body.field(*field).is_empty());
         let fields = present.map(|(name, field)| match str::from_utf8(body.field(field)) {
             Ok(text) => (name.to_owned(), text.to_owned()),
             Err(_) => (BINARY.to_owned(), STANDARD.encode(body.field(field))),
         });
-        Self { schema: body.schema, fields: fields.collect() }
+        let hash = body.text(Field::Subject).and_then(|it| keys.hash_of(it));
+        let hash = hash.map(|it| (KEY_HASH.to_owned(), it.to_owned()));
+        Self { schema: body.schema, fields: fields.chain(hash).collect() }
+    }
+
+    fn used_key(&self) -> Option<(String, String)> {
+        self.fields.get("subject").cloned().zip(self.fields.get(KEY_HASH).cloned())
     }
 
     fn draft(&self) -> Result<Draft, String> {
@@ -114,9 +125,18 @@ async fn store(scope: &Scope, rows: &[OutboxRow]) -> Result<(), EventError> {
         let items = serde_json::from_str::<Vec<Item>>(row.item.as_str());
         for item in items.map_err(|why| invalid(why.to_string()))? {
             command.events.push(item.draft().map_err(invalid)?);
+            command.keys.0.extend(item.used_key());
         }
     }
     command.bodies()?;
+    let stored = scope.records(&command.keys.records(), Freshness::Latest).await?;
+    let stored = stored.into_iter().flatten().map(|it| (it.key, it.value)).collect();
+    if let Some(subject) = command.keys.find_lost(&stored) {
+        return Err(EventError::Invalid(format!(
+            "scope {} has lost the key that encrypts an event of subject {subject:?}: restore the scope from the backup of this row, and deliver the row again",
+            scope.name()
+        )));
+    }
     let appended = async { scope.backend().await?.append(command).await }.await;
     scope.count_append(&appended);
     appended.map(drop)

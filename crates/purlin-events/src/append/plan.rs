@@ -30,6 +30,8 @@ pub(crate) struct AppendCommand<B = Bytes> {
     /// The last recovery that the sender knew before it decided, and read the keys of subjects.
     #[serde(skip)]
     pub(crate) recovery: Option<u64>,
+    #[serde(skip)]
+    pub(crate) keys: crate::subjects::UsedKeys,
 }
 
 /// An encoded event, with what it keeps from the source of an import.

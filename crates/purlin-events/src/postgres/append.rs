@@ -102,6 +102,15 @@ impl Postgres {
             return Err(EventError::Invalid(text));
         }
         let mut tx = self.pool.begin_writer().await?;
+        if let Some(subject) =
+            self.find_lost_key(&mut tx.session(), &command.keys).await.map_err(not_stored)?
+        {
+            tx.rollback().await;
+            let why = format!(
+                "the database has just lost the key of subject {subject:?}, as in a failover"
+            );
+            return Err(StoreError::Unavailable(why).into());
+        }
         match self.write(&mut tx.session(), command, &bodies).await.map_err(not_stored)? {
             Ok(appended) => {
                 tx.commit().await?;

@@ -2,11 +2,12 @@
 
 use sqlx::{Row as _, postgres::PgRow};
 
-use super::{Postgres, bigint, locks::Locks, number, sequences::behind};
+use super::{Postgres, bigint, locks::Locks, number, pool::Session, sequences::behind};
 use crate::{
     StoreError,
     backend::{Commit, Listing, Record},
     limits::PAGE_BYTES,
+    subjects::UsedKeys,
 };
 
 impl Postgres {
@@ -26,6 +27,26 @@ impl Postgres {
         let rows =
             self.pool.fetch(self.statement(SELECT).bind(keys).bind(bigint(PAGE_BYTES))).await?;
         Ok(rows.iter().map(record).collect::<sqlx::Result<_>>()?)
+    }
+
+    /// Reads the keys again in the transaction of an append, which may run on another server than the first read.
+    pub(super) async fn find_lost_key<'k>(
+        &self,
+        session: &mut Session<'_>,
+        keys: &'k UsedKeys,
+    ) -> sqlx::Result<Option<&'k str>> {
+        const SELECT: &str = "
+            SELECT wanted.key, version, value FROM unnest($2) AS wanted (key), LATERAL (
+                SELECT version, value FROM @purlin_event_records
+                WHERE scope = $1 AND key = wanted.key LIMIT 1) AS found";
+        let names = Vec::from_iter(keys.records().into_iter().map(String::into_bytes));
+        if names.is_empty() {
+            return Ok(None);
+        }
+        let rows = session.rows(self.statement(SELECT).bind(names)).await?;
+        let stored = rows.iter().filter_map(|row| record(row).transpose());
+        let stored = stored.map(|it| it.map(|it| (it.key, it.value)));
+        Ok(keys.find_lost(&stored.collect::<sqlx::Result<_>>()?))
     }
 
     pub(super) async fn scan_records(&self, listing: &Listing) -> Result<Vec<Record>, StoreError> {
