@@ -113,10 +113,12 @@ fn differences(
         let ((expected, _), (count, _)) = (saved.digest, own.digest);
         let (text, may_differ) = match (saved.missing_from(own), saved.details_missing_from(own)) {
             (0, 0) if saved.digest == own.digest => continue,
-            (0, 0) if expected == count => {
+            (0, _) if saved.digest != own.digest && expected == count => {
                 (format!("its {count} items have another digest than the backup's"), is_merged)
             }
-            (0, 0) => (format!("it has {count} items, and the backup has {expected}"), is_merged),
+            (0, _) if expected != count => {
+                (format!("it has {count} items, and the backup has {expected}"), is_merged)
+            }
             // Each flag that the restore has changed has a longer history.
             (0, _) if kind == "flags" && is_merged => continue,
             // A row of the outbox can replace the arguments of a unique job.

@@ -9,7 +9,7 @@ use std::{
     fs::{self, File, OpenOptions},
     io::{self, Read as _, Write},
     num::NonZeroU32,
-    os::unix::fs::OpenOptionsExt as _,
+    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
 };
 
@@ -212,6 +212,21 @@ impl PartialFile {
     }
 }
 
+/// Keeps other backups from replacing the file `path`. Gives up after 30 s, because the caller's script may hold the lock.
+pub(super) fn lock(path: &Path) -> Option<File> {
+    for _ in 0..300 {
+        let file = File::open(path).ok()?;
+        match file.try_lock() {
+            Ok(()) if file.metadata().ok()?.ino() == fs::metadata(path).ok()?.ino() => {
+                return Some(file);
+            }
+            Err(fs::TryLockError::Error(_)) => return None,
+            _ => std::thread::sleep(std::time::Duration::from_millis(100)),
+        }
+    }
+    None
+}
+
 impl Write for PartialFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.file.write(bytes)
@@ -332,5 +347,21 @@ mod tests {
         write(&path, b"notes").unwrap();
         check_destination(&path).unwrap_err();
         check_destination(dir.path()).unwrap_err();
+    }
+
+    #[test]
+    fn a_backup_that_waits_for_another_locks_that_ones_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let [path, next] = ["file", "next"].map(|it| directory.path().join(it));
+        [&path, &next]
+            .iter()
+            .for_each(|it| fs::write(it, it.file_name().unwrap().as_encoded_bytes()).unwrap());
+        let first = lock(&path).unwrap();
+        std::thread::scope(|threads| {
+            let second = threads.spawn(|| lock(&path).unwrap());
+            fs::rename(&next, &path).unwrap();
+            drop(first);
+            assert_eq!(io::read_to_string(second.join().unwrap()).unwrap(), "next");
+        });
     }
 }

@@ -248,6 +248,8 @@ fn commit(
     let is_taken = !summary.missing.is_empty() && fs::metadata(path).is_ok_and(|it| it.len() > 0);
     let path = if is_taken { path.with_added_extension("incomplete") } else { path.to_owned() };
     file::check_destination(&path)?;
+    file.sync()?;
+    let _lock = file::lock(&path);
     let read = |passphrase| Input::open(&path, passphrase, drop).ok()?.summary();
     let earlier = read(None).or_else(|| read(Some(passphrase?)));
     let is_unread = earlier.is_none() && fs::metadata(&path).is_ok_and(|it| it.len() > 0);
@@ -265,7 +267,6 @@ fn commit(
             let disk = earlier?.disk.filter(|it| Some(it) != summary.disk.as_ref())?;
             Some(name(format!("disk-{}", disk.replace(|it: char| !it.is_ascii_hexdigit(), ""))))
         });
-    file.sync()?;
     if let Some(kept) = &kept {
         fs::remove_file(kept).ok();
         // The link leaves no moment without the file, but not all file systems have links.
