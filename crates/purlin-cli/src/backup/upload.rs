@@ -154,12 +154,10 @@ impl Upload<'_> {
 
     async fn send_page(
         &mut self,
-        BackupPage { capability, batch, mut parts, .. }: BackupPage,
+        BackupPage { capability, batch, parts, .. }: BackupPage,
         output: &mut Output,
     ) -> Result<(), Failure> {
-        if parts.is_empty() {
-            parts = BTreeSet::from([capability]);
-        }
+        let names = if parts.is_empty() { capability } else { names(parts.iter()) };
         // Refused rows concern only themselves, so the later pages of their part are still restored.
         let stops = |why: &&String| !why.contains(purlin::work::backup::ROWS_REFUSED);
         let earlier = parts.iter().find_map(|it| self.failed.get(it).filter(stops));
@@ -172,8 +170,7 @@ impl Upload<'_> {
                 Err(failure) if !is_part_failure(&failure) => return Err(failure),
                 Err(failure) if tries < TRIES_MAX => {
                     if tries == 1 {
-                        let (names, why) =
-                            (names(parts.iter()), failure.text().unwrap_or_default());
+                        let why = failure.text().unwrap_or_default();
                         output.note(&format!("trying {names} again: {why}"));
                     }
                     sleep(Duration::from_secs(1)).await;
@@ -181,6 +178,13 @@ impl Upload<'_> {
                 Err(failure) => reason = failure.text().map(str::to_owned),
             }
             tries += 1;
+        }
+        // Such a page creates the store of some tables, which fail by themselves. All of `shards` must not stay closed.
+        if parts.is_empty() {
+            output.note(&format!(
+                "cannot prepare {names}: {}",
+                reason.as_deref().unwrap_or_default()
+            ));
         }
         for part in parts {
             if self.failed.get(&part).filter(stops).is_none() {

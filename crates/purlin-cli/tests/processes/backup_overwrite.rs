@@ -227,6 +227,27 @@ fn no_version_of_a_sharded_key_returns_after_a_restore() {
 }
 
 #[test]
+fn sharded_tables_are_restored_into_another_number_of_shards_and_lose_the_markers_of_each_tag() {
+    let cluster = Cluster::start(1);
+    let user = &cluster.sandbox;
+    let for_each_tag = |line: &str| {
+        ["{a}", "{b}", "{c}", "{d}"].map(|tag| user.expect_exit(0, &line.replace("TAG", tag)))
+    };
+    user.wait_for_output("shards create st --count 1", "");
+    for_each_tag("table create st.TAG.t --key id");
+    for_each_tag(r#"table put st.TAG.t {"id":"saved"}"#);
+    user.expect_exit(0, "backup file");
+    user.expect_exit(0, "shards remove st --yes-lose");
+    user.wait_for_output("shards create st --count 3", "");
+    for_each_tag("table create st.TAG._pipeline_writes --key id");
+    for_each_tag(r#"table put st.TAG._pipeline_writes {"id":"st.TAG.t/later","position":7}"#);
+    user.expect_exit(0, "restore file --overwrite");
+    assert!(for_each_tag("table query st.TAG.t").iter().all(|it| it.contains("saved")));
+    assert!(!for_each_tag("table query st.TAG._pipeline_writes").concat().contains("later"));
+    assert_eq!(user.expect_exit(0, "table ls").matches("}.t ").count(), 4);
+}
+
+#[test]
 fn two_scopes_that_have_removed_the_same_first_stream_are_not_confused() {
     let old = Cluster::start(1);
     for line in ["append probe Tried 1", "append cart Added 2"] {

@@ -237,10 +237,7 @@ async fn restore(inner: &Arc<Inner>, piece: Piece, is_merged: bool) -> Result<()
             if has_tables && inner.find(&keys).await?.is_none() {
                 Box::pin(inner.create(&keys, count, fitting)).await?;
             }
-            let found = Box::pin(inner.create(&id, count, fitting)).await?;
-            if has_tables && found != count {
-                return Err(ShardError::Invalid(format!("{id} have {found} shards, not {count}")));
-            }
+            Box::pin(inner.create(&id, count, fitting)).await?;
             let wanted = inner.change(&id, |layout, _| {
                 layout.replicas = layout.replicas.max(replicas);
                 Ok(())

@@ -327,27 +327,54 @@ async fn step(
     export.end().await.inspect(|_| *current = None)
 }
 
+/// Creates the tables of one group, whose revisions then continue above the backup's `revision`.
+async fn define(
+    tables: &Tables,
+    group: Arc<Group>,
+    revision: u64,
+    definitions: Vec<Definition>,
+) -> Result<(), TableError> {
+    // The first page of a group waits until it has formed.
+    for _ in 0..10 {
+        if group.schemas(&Question::Find(""), Freshness::LATEST).await.is_ok() {
+            break;
+        }
+    }
+    if revision > 0 {
+        let floor = tables.inner.clock.wall().counter_after_gap(revision, REVISION_GAP);
+        group.execute(&Command::Raise(floor)).await?;
+    }
+    let mut defined = Vec::new();
+    for definition in definitions {
+        defined.push(Table::define(Arc::clone(&group), definition).await?);
+    }
+    let is_merged = tables.restoring().is_merged("tables");
+    // Each tag of a shard has its own markers and checkpoints.
+    defined.sort_by_cached_key(|it| it.name_beside(""));
+    for beside in Vec::from_iter(defined.chunk_by(|a, b| a.name_beside("") == b.name_beside(""))) {
+        Box::pin(super::markers::delete(tables, beside)).await?;
+        Box::pin(super::markers::outdate_checkpoints(beside, is_merged)).await?;
+    }
+    Ok(())
+}
+
 async fn restore(tables: &Tables, group: &str, piece: Piece) -> Result<(), TableError> {
     match piece {
         Piece::Tables(revision, definitions) => {
-            let group = tables.open_group(group);
-            // The first page of a group waits until it has formed.
-            for _ in 0..10 {
-                if group.schemas(&Question::Find(""), Freshness::LATEST).await.is_ok() {
-                    break;
-                }
-            }
-            if revision > 0 {
-                let floor = tables.inner.clock.wall().counter_after_gap(revision, REVISION_GAP);
-                group.execute(&Command::Raise(floor)).await?;
-            }
-            let mut defined = Vec::new();
+            // The store may have another number of shards than in the backup.
+            let mut groups = BTreeMap::new();
             for definition in definitions {
-                defined.push(Table::define(Arc::clone(&group), definition).await?);
+                let shard = match as_shard(group) {
+                    Some(_) => Box::pin(tables.shard_of(&definition.name, true)).await?,
+                    None => None,
+                };
+                let group = shard.unwrap_or_else(|| tables.open_group(group));
+                let entry = groups.entry(group.name.clone()).or_insert((group, Vec::new()));
+                entry.1.push(definition);
             }
-            Box::pin(super::markers::delete(tables, &defined)).await?;
-            let is_merged = tables.restoring().is_merged("tables");
-            Box::pin(super::markers::outdate_checkpoints(&defined, is_merged)).await?;
+            for (group, definitions) in groups.into_values() {
+                Box::pin(define(tables, group, revision, definitions)).await?;
+            }
         }
         Piece::Rows(mut rows) => {
             let mut opened = BTreeMap::new();

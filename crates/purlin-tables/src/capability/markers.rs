@@ -17,7 +17,7 @@ struct Marker {
     table: Option<String>,
 }
 
-/// Deletes the markers of `restored`, which are tables of one group. Their rows return to an earlier state, so the
+/// Deletes the markers of `restored`, which are tables of one group and tag. Their rows return to an earlier state, so the
 /// sinks must write the later messages again.
 pub(super) async fn delete(tables: &Tables, restored: &[Table<Json>]) -> Result<(), TableError> {
     let Some(first) = restored.first() else { return Ok(()) };

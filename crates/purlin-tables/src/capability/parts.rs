@@ -128,7 +128,10 @@ pub fn read_page(page: Page, edit: &Edit, contents: &mut Contents) -> Result<Opt
         Piece::Types(table, types) => {
             is_kept |= keeps(table).map(|part| contents.of(&part).digest(&*types)).is_some()
         }
-        Piece::Tail(tail) => is_kept |= keeps(&mut tail.table).is_some() && new_name.is_none(),
+        Piece::Tail(tail) => {
+            let part = keeps(&mut tail.table).filter(|_| new_name.is_none());
+            is_kept |= part.map(|it| contents.of(&it)).is_some();
+        }
     }
     if let Some(Ok((new_group, _))) = new_name.map(split_name) {
         new_group.clone_into(&mut group);
