@@ -69,7 +69,14 @@ impl Selection {
     /// Returns a selection that has at least the parts of both.
     #[must_use]
     pub fn widened(mut self, other: &Self) -> Self {
-        self.skip.retain(|it| other.skips(it) || !other.may_have(it));
+        let lacks = |selection: &Self, pattern: &str| {
+            let is_inside = |it: &String| it.starts_with(pattern.trim_end_matches('*'));
+            selection.skips(pattern)
+                || !(selection.has(pattern) || selection.only.iter().any(is_inside))
+        };
+        let added = Vec::from_iter(other.skip.iter().filter(|it| lacks(&self, it)).cloned());
+        self.skip.retain(|it| lacks(other, it) && !added.contains(it));
+        self.skip.extend(added);
         if self.only.is_empty() || other.only.is_empty() {
             self.only.clear();
         } else {
@@ -128,6 +135,9 @@ mod tests {
         );
         let both = parse(Some("tables"), None).widened(&parse(Some("jobs"), None));
         assert_eq!(both.to_string(), "tables, jobs");
+        let both = parse(Some("events/a"), None).widened(&parse(None, Some("jobs,events")));
+        assert_eq!(both.to_string(), "all parts except jobs");
+        assert!(parse(None, Some("events/a*")).widened(&parse(Some("events/a"), None)).is_all());
     }
 
     #[test]

@@ -24,6 +24,9 @@ pub(super) struct Differences {
     pub(super) merged: BTreeMap<String, String>,
 }
 
+/// The names of more parts would not fit into a URL, so the comparison reads their whole kinds.
+const NAMES_BYTES_MAX: usize = 8 << 10;
+
 pub(super) fn kind_of(part: &str) -> &str {
     part.split('/').next().unwrap_or(part)
 }
@@ -48,7 +51,7 @@ pub(super) async fn compare(
     let mut selection = Selection { only: state.only.clone(), skip: state.skip.clone() };
     if parts.is_empty() {
         return Ok(Differences::default());
-    } else if selection.only.is_empty() {
+    } else if selection.only.is_empty() || selection.only.concat().len() > NAMES_BYTES_MAX {
         selection.only = parts.iter().map(|it| kind_of(it).to_owned()).collect();
         selection.only.dedup();
     }

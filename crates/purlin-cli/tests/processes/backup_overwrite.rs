@@ -227,7 +227,7 @@ fn no_version_of_a_sharded_key_returns_after_a_restore() {
 }
 
 #[test]
-fn sharded_tables_are_restored_into_another_number_of_shards_and_lose_the_markers_of_each_tag() {
+fn sharded_tables_are_restored_into_another_number_of_shards() {
     let cluster = Cluster::start(1);
     let user = &cluster.sandbox;
     let for_each_tag = |line: &str| {
@@ -239,12 +239,41 @@ fn sharded_tables_are_restored_into_another_number_of_shards_and_lose_the_marker
     user.expect_exit(0, "backup file");
     user.expect_exit(0, "shards remove st --yes-lose");
     user.wait_for_output("shards create st --count 3", "");
-    for_each_tag("table create st.TAG._pipeline_writes --key id");
-    for_each_tag(r#"table put st.TAG._pipeline_writes {"id":"st.TAG.t/later","position":7}"#);
+    user.expect_exit(0, "table create st.{e}.other --key id");
     user.expect_exit(0, "restore file --overwrite");
     assert!(for_each_tag("table query st.TAG.t").iter().all(|it| it.contains("saved")));
-    assert!(!for_each_tag("table query st.TAG._pipeline_writes").concat().contains("later"));
     assert_eq!(user.expect_exit(0, "table ls").matches("}.t ").count(), 4);
+}
+
+#[test]
+fn the_sinks_of_all_tags_of_a_shard_write_the_later_messages_again() {
+    let (sandbox, tables) = (Sandbox::new(), ["st.{a}.t", "st.{b}.t"]);
+    let pipeline = |(number, table)| {
+        format!(
+            "pipelines.copy{number} = {{source = {{events = 'people'}}, sink = {{table = '{table}'}}}}\n"
+        )
+    };
+    fs::write(sandbox.path("work.toml"), String::from_iter((0..).zip(tables).map(pipeline)))
+        .unwrap();
+    let cluster = Cluster::start_with(sandbox, 1, &["--work", "work.toml"]);
+    let user = &cluster.sandbox;
+    let wait_for = |text| tables.map(|it| user.wait_for_output(&format!("table get {it} 7"), text));
+    let append = |name| {
+        user.expect_exit(
+            0,
+            &format!(r#"eventstore append a Named {{"id":7,"name":"{name}"}} --scope people"#),
+        );
+        wait_for(name);
+    };
+    user.wait_for_output("shards create st --count 1", "");
+    for table in tables {
+        user.expect_exit(0, &format!("table create {table} --key id"));
+    }
+    append("early");
+    user.expect_exit(0, "backup file");
+    append("later");
+    user.expect_exit(0, "restore file --overwrite");
+    wait_for("later");
 }
 
 #[test]

@@ -27,7 +27,7 @@ use crate::{
     ChangeKind, Consistency, Definition, Json, StoreError, Table, TableError, Tables,
     column_types::{ColumnTypes, TYPES_TABLE},
     definition::{as_shard, is_group},
-    limits::{PAGE_ROWS_MAX, TTL_MAX},
+    limits::{PAGE_ROWS_MAX, TABLES_MAX, TTL_MAX},
     machine::{Changes, Command, Header, Question, Schema, Time, encode},
     outbox::{OUTBOX, OutboxRow},
     store::{Freshness, Group},
@@ -327,6 +327,25 @@ async fn step(
     export.end().await.inspect(|_| *current = None)
 }
 
+/// Waits until `group` has formed, and fails unless it can take all `definitions`. Otherwise some tables would exist without rows.
+async fn check_room(group: &Group, definitions: &[Definition]) -> Result<(), TableError> {
+    for _ in 0..10 {
+        let Ok((own, _)) = group.schemas(&Question::List, Freshness::LATEST).await else {
+            continue;
+        };
+        let is_new = |new: &&Definition| own.iter().all(|it| it.name != new.name);
+        let count = own.len() + definitions.iter().filter(is_new).count();
+        if count <= TABLES_MAX {
+            break;
+        }
+        return Err(TableError::Invalid(format!(
+            "the group {} would have {count} tables, and its limit is {TABLES_MAX}: drop some, or give a sharded store as many shards as the backup has",
+            group.name
+        )));
+    }
+    Ok(())
+}
+
 /// Creates the tables of one group, whose revisions then continue above the backup's `revision`.
 async fn define(
     tables: &Tables,
@@ -334,12 +353,6 @@ async fn define(
     revision: u64,
     definitions: Vec<Definition>,
 ) -> Result<(), TableError> {
-    // The first page of a group waits until it has formed.
-    for _ in 0..10 {
-        if group.schemas(&Question::Find(""), Freshness::LATEST).await.is_ok() {
-            break;
-        }
-    }
     if revision > 0 {
         let floor = tables.inner.clock.wall().counter_after_gap(revision, REVISION_GAP);
         group.execute(&Command::Raise(floor)).await?;
@@ -371,6 +384,9 @@ async fn restore(tables: &Tables, group: &str, piece: Piece) -> Result<(), Table
                 let group = shard.unwrap_or_else(|| tables.open_group(group));
                 let entry = groups.entry(group.name.clone()).or_insert((group, Vec::new()));
                 entry.1.push(definition);
+            }
+            for (group, definitions) in groups.values() {
+                Box::pin(check_room(group, definitions)).await?;
             }
             for (group, definitions) in groups.into_values() {
                 Box::pin(define(tables, group, revision, definitions)).await?;

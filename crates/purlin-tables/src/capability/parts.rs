@@ -65,11 +65,12 @@ pub(crate) fn is_closed(pending: &Selection, group: &str) -> bool {
     let pattern = pattern_of(group);
     let start = pattern.trim_end_matches('*');
     let is_skipped = |it: &String| match group {
-        SYSTEM_GROUP => [JOB_HISTORY, PIPELINES].iter().any(|part| part.starts_with(it.as_str())),
         Tables::DEFAULT_GROUP => it.starts_with(PREFIX) && !it.contains('.'),
         _ => it.starts_with(start),
     };
-    pending.has(start) && !pending.skip.iter().any(is_skipped)
+    let has_others =
+        || group != SYSTEM_GROUP || (pending.has(JOB_HISTORY) && pending.has(PIPELINES));
+    pending.has(start) && !pending.skip.iter().any(is_skipped) && has_others()
 }
 
 /// See [`ReadPage`](purlin_host::contents::ReadPage).
@@ -187,5 +188,7 @@ mod tests {
         assert!(!is_closed(&selection(Some("tables/shop.copy"), None), "shop"));
         assert!(!is_closed(&selection(None, Some("tables/shop.orders")), "shop"));
         assert!(!is_closed(&selection(None, Some("jobs")), "purlin"));
+        assert!(!is_closed(&selection(Some("tables"), None), "purlin"));
+        assert!(is_closed(&selection(None, None), "purlin"));
     }
 }

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use super::backup::REVISION_GAP;
 use crate::{
     Change, ChangeKind, Json, Table, TableError, Tables,
-    limits::ROW_BYTES_MAX,
-    machine::{Changes, Header, Schema},
+    limits::{ROW_BYTES_MAX, TABLES_MAX},
+    machine::{Changes, Header, Question, Schema},
     store::{Freshness, Group},
 };
 
@@ -167,6 +167,19 @@ impl TailPiece {
         let is_closed = restore.is_some() && !is_merged;
         if !is_new || (!is_closed && table.tail().await?.is_some()) {
             return Ok(());
+        }
+        if table.find_beside(RESTORED).await?.is_none() {
+            // Each tag needs its own table of tails, and still has to get one for its types.
+            let tables_max = if name.contains(".{") { TABLES_MAX / 2 } else { TABLES_MAX - 1 };
+            if table.group.schemas(&Question::List, Freshness::Monotonic).await?.0.len()
+                >= tables_max
+            {
+                tracing::warn!(
+                    table = name,
+                    "the group has too many tables: pipelines will take the restored rows for changes"
+                );
+                return Ok(());
+            }
         }
         let restored = &table.beside(RESTORED, "id").await?;
         if changes.is_empty() {
