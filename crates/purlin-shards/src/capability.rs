@@ -126,6 +126,7 @@ impl Capability for ShardsCapability {
             catalogue: catalogue.clone(),
             rpc: host.rpc()?.clone(),
             data: Arc::downgrade(data),
+            restoring: host.restoring().clone(),
             is_host: settings.switch("shards.host"),
             default_replicas: if settings.list("raft.voters").len() >= 3 { 3 } else { 1 },
             leader_zones: settings.list("raft.leader_zones"),

@@ -44,6 +44,7 @@ pub(crate) struct Inner {
     pub(crate) catalogue: Catalogue,
     pub(crate) rpc: MembersRpc,
     pub(crate) data: Weak<DataDir>,
+    pub(crate) restoring: purlin_host::restoring::Restoring,
     pub(crate) is_host: bool,
     pub(crate) default_replicas: usize,
     pub(crate) leader_zones: Vec<String>,

@@ -31,7 +31,10 @@ use purlin_services::{
 use tokio::time::{Instant, timeout, timeout_at};
 
 pub use self::{cursor::Cursor, feed::StoreFeed, scan::Page, watch::Watch};
-use crate::{ShardError, directory::Routes, shards::Inner, write_back::UNCHECKED};
+use crate::{
+    ShardError, capability::backup::part_of, directory::Routes, shards::Inner,
+    write_back::UNCHECKED,
+};
 
 /// How often a request is repeated while its shard is being copied.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -86,6 +89,7 @@ impl Store {
     /// [`KvError::Ask`].
     #[purlin_macros::compiled_once]
     pub async fn get(&self, key: &str) -> Result<GetResult, KvError> {
+        self.check_not_restoring()?;
         self.on(key, |shard| async move {
             let is_sabotaged = purlin_core::sabotage::is_active("moved-replica-serves-reads");
             match is_sabotaged && self.inner.moved().contains(shard.group().name()) {
@@ -138,6 +142,7 @@ impl Store {
         ttl: Option<Duration>,
         lease: Option<u64>,
     ) -> Result<Written, KvError> {
+        self.check_not_restoring()?;
         let value = &value;
         let put = |shard: Coordinator| async move {
             shard.kv().put_with(key, value.clone(), if_version, ttl, lease).await
@@ -151,6 +156,7 @@ impl Store {
     /// [`KvError::Conflict`] if the key's version is not `if_version`, [`KvError::Ask`].
     #[purlin_macros::compiled_once]
     pub async fn delete(&self, key: &str, if_version: Option<u64>) -> Result<(bool, u64), KvError> {
+        self.check_not_restoring()?;
         self.on(key, |shard| async move { shard.kv().delete(key, if_version).await }).await
     }
 
@@ -161,6 +167,7 @@ impl Store {
     /// name. Names that merely share a shard would be separated by a re-shard.
     #[purlin_macros::compiled_once]
     pub async fn txn(&self, txn: Txn) -> Result<(bool, Vec<Outcome>, u64), KvError> {
+        self.check_not_restoring()?;
         let txn = &txn;
         let leases =
             txn.then.iter().chain(&txn.otherwise).filter_map(|operation| match operation {
@@ -310,6 +317,12 @@ impl Store {
                 timeout(RETRY_DELAY, changes.changed()).await.ok();
             }
         }
+    }
+
+    /// A restore closes the keys. Locks and leases are in no backup, and continue.
+    fn check_not_restoring(&self) -> Result<(), RequestError> {
+        let refusal = self.inner.restoring.refusal(|it| it.has(&part_of(&self.name)));
+        refusal.map_or(Ok(()), |why| Err(failure(&why, Advice::Retry)))
     }
 
     fn routes(&self) -> Result<Arc<Routes>, RequestError> {

@@ -219,6 +219,7 @@ impl<R: Codec> Query<R> {
         select: Select,
         age: Freshness,
     ) -> Result<RawPage, TableError> {
+        self.table.check_not_restoring()?;
         match Box::pin(self.table.group.ask(&Question::Select(select), age)).await? {
             Answer::Page(page) => Ok(page),
             _ => Err(TableError::unreadable()),

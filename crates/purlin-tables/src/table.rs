@@ -18,12 +18,14 @@ use serde_json::value::RawValue;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    Codec, Consistency, Definition, Entry, IndexState, Json, Row, TableError, TableInfo,
-    Transaction,
+    Codec, Consistency, Definition, Entry, IndexState, Json, Row, StoreError, TableError,
+    TableInfo, Transaction,
+    capability::parts::part_of,
     column_types::ColumnTypes,
     definition::owned,
     machine::{self, Answer, Command, Header, Question, Schema, Time, row_key},
     store::{Freshness, Group},
+    tables::SYSTEM_GROUP,
     transaction,
     value::Object,
 };
@@ -77,6 +79,15 @@ impl<R> Table<R> {
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.is_lost.load(Ordering::Relaxed)
+    }
+
+    /// Fails while a restore closes this table alone. Purlin's own tables serve others, and close with their group.
+    pub(crate) fn check_not_restoring(&self) -> Result<(), TableError> {
+        let refusal = self.group.restoring.refusal(|pending| {
+            let (group, name) = self.name().rsplit_once('.').unwrap_or_else(|| ("", self.name()));
+            group != SYSTEM_GROUP && !name.starts_with('_') && pending.has(&part_of(self.name()))
+        });
+        refusal.map_or(Ok(()), |why| Err(StoreError::Unavailable(why).into()))
     }
 
     pub(crate) fn with_type<T>(&self) -> Table<T> {
@@ -180,6 +191,7 @@ impl<R> Table<R> {
         key: &[u8],
         age: Freshness,
     ) -> Result<(Option<Bytes>, Time), TableError> {
+        self.check_not_restoring()?;
         match self.group.ask(&Question::Get(key), age).await? {
             Answer::Row(row, time) => Ok((row, time)),
             _ => Err(TableError::unreadable()),
@@ -235,6 +247,7 @@ impl<R: Codec> Table<R> {
     /// # Errors
     /// This node has no usable copy, or the row does not decode.
     pub fn get_local(&self, key: &R::Lookup) -> Result<Option<R>, TableError> {
+        self.check_not_restoring()?;
         let key = self.row_key(key)?;
         let found =
             self.group.local(|rows| machine::get(rows, &key, |row| self.decode_row(row)))?;

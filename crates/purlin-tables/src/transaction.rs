@@ -422,6 +422,7 @@ where
 impl Attempt {
     fn enter<R>(&mut self, table: &Table<R>) -> Result<(), TableError> {
         self.failure.clone().map_or(Ok(()), Err)?;
+        table.check_not_restoring()?;
         // Tags that share a shard in one cluster may not in another.
         let tag = table.name().split_once('{').and_then(|(_, rest)| rest.split_once('}'));
         if let Some((tag, _)) = tag

@@ -248,17 +248,21 @@ async fn load_jobs(work: &Work, mut page: Vec<u8>) -> Result<Option<String>, Wor
     if let QueryResult::Status(status) = work.query(Query::Status).await? {
         page = Command::page_keeping_limits(page, &status);
     }
-    let (paused, page) = (paused_cron_in_backup(&page), Command::page_to_restore(page));
+    let (paused, mut page) = (paused_cron_in_backup(&page), Command::page_to_restore(page));
+    let cron = Command::take_cron(&mut page);
     let now_ms = work.clock().wall().as_millis();
     let raise = Command::raise_tokens_after_restore(&page, now_ms);
     let commands =
         Vec::from_iter([Command::LoadBackup { page: page.into() }].into_iter().chain(raise));
-    // The store takes larger commands than `Work::execute`.
-    let refusal = match work.load_backup(commands).await {
-        Ok(replies) => replies.into_iter().find_map(|it| Some(it.into_result().err()?.message)),
-        Err(error @ StoreError::TooLarge(_)) => Some(error.to_string()),
-        Err(error) => return Err(error.into()),
-    };
+    let mut refusal = None;
+    for batch in [commands].into_iter().chain(cron.into_iter().map(|it| vec![it])) {
+        // The store takes larger commands than `Work::execute`.
+        refusal = refusal.or(match work.load_backup(batch).await {
+            Ok(replies) => replies.into_iter().find_map(|it| Some(it.into_result().err()?.message)),
+            Err(error @ StoreError::TooLarge(_)) => Some(error.to_string()),
+            Err(error) => return Err(error.into()),
+        });
+    }
     // A load keeps the entries that the cluster has, such as those of its work file.
     if !paused.is_empty() {
         Box::pin(work.restore_pauses(&paused)).await?;
@@ -344,6 +348,19 @@ mod tests {
         let QueryResult::Backup { page, .. } = answer else { panic!() };
         assert_eq!(load_jobs(&new, page.to_vec()).await.unwrap(), None);
         assert_eq!(new.cron_entries().await.unwrap()[0].next_at, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn cron_entries_that_exceed_one_batch_are_restored() {
+        let (old, new) = (TestWork::manual(), TestWork::manual());
+        for number in 0..20 {
+            let entry = purlin::work::Cron::new(format!("t{number}"), "0 0 1 1 *", "a");
+            old.put_cron(entry.args(&"x".repeat(250_000))).await.unwrap();
+        }
+        let answer = old.query(Query::Backup { cursor: None }).await.unwrap();
+        let QueryResult::Backup { page, .. } = answer else { panic!() };
+        assert_eq!(load_jobs(&new, page.to_vec()).await.unwrap(), None);
+        assert_eq!(new.cron_entries().await.unwrap().len(), 20);
     }
 
     #[tokio::test(start_paused = true)]

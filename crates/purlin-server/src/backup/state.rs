@@ -230,7 +230,10 @@ pub(crate) fn admit(node: &Node, endpoint: &Declaration, uri: &Uri) -> Result<()
             }
             Some(Service::State) => CRDTS.to_owned(),
             Some(Service::Flags) => FLAGS.to_owned(),
-            Some(Service::Tenants) => "cells".to_owned(),
+            Some(Service::Tenants) => {
+                let key = name("key").or_else(|| name("prefix")).unwrap_or_default();
+                format!("cells/{}", key.split('/').next().unwrap_or_default())
+            }
             Some(Service::Events) => format!("events/{}", name("scope").unwrap_or_default()),
             Some(Service::Jobs) => JOBS.to_owned(),
             _ => return false,

@@ -46,7 +46,7 @@ enum Piece {
 }
 
 /// Returns the part that holds the keys of `store`.
-fn part_of(store: &str) -> String {
+pub(crate) fn part_of(store: &str) -> String {
     format!("shards/{store}")
 }
 

@@ -49,6 +49,7 @@ impl Store {
         after: Option<&str>,
         most: usize,
     ) -> Result<Page, KvError> {
+        self.check_not_restoring()?;
         let most = most.clamp(1, limits::PAGE_MAX);
         self.repeat(
             |routes| async move { Box::pin(self.scan_once(&routes, prefix, after, most)).await },

@@ -169,6 +169,29 @@ impl Command {
         decoded.encoded()
     }
 
+    /// Moves the cron entries of the backup page `page` to further pages, if it may exceed one batch with them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn take_cron(page: &mut Vec<u8>) -> Vec<Self> {
+        let large = (page.len() > 2 * PAGE_BYTES_MAX).then(|| decode(page).ok()).flatten();
+        let Some(mut first) = large.filter(|it| !it.cron.is_empty()) else { return Vec::new() };
+        let (entries, mut bytes) = (std::mem::take(&mut first.cron), Vec::new());
+        *page = first.encoded();
+        let fills_page = |entry: &CronEntry| {
+            encode(entry, &mut bytes);
+            bytes.len() >= PAGE_BYTES_MAX && !std::mem::take(&mut bytes).is_empty()
+        };
+        let load = |cron: &[CronEntry]| {
+            let page = Page {
+                header: Header { moves: None, ..first.header },
+                cron: cron.to_vec(),
+                ..Page::default()
+            };
+            Self::LoadBackup { page: page.encoded().into() }
+        };
+        entries.split_inclusive(fills_page).map(load).collect()
+    }
+
     /// Whether the backup page `page` has a workflow.
     #[doc(hidden)]
     #[must_use]

@@ -544,3 +544,33 @@ async fn a_table_that_is_restored_under_another_name_keeps_its_types() {
     let copy = node.tables().table("shop.copy").await.unwrap();
     assert_eq!(Vec::from_iter(copy.column_types()), [("age", ColumnType::Number)]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn open_handles_refuse_only_the_table_and_the_store_that_a_restore_selects() {
+    use purlin::host::restoring::Record;
+
+    let cluster = TestCluster::builder().voters(1).start(1).await;
+    let node = &cluster.nodes[&1];
+    let (users, totals) =
+        (node.tables().open::<User>().await.unwrap(), node.tables().open::<Total>().await.unwrap());
+    let create = async |name| {
+        eventually("the store opens", async || node.shards().create(name, 1).await.ok()).await
+    };
+    let (closed, open) = (create("closed").await, create("open").await);
+    let pending = Selection::parse(Some("tables/users,shards/closed"), None).unwrap();
+    node.host()
+        .record_restore(Record { id: "1".to_owned(), pending, ..Record::default() })
+        .await
+        .unwrap();
+    assert_eq!(users.put(&user(1, "Oslo", 30)).await.unwrap_err().outcome(), Outcome::NotDone);
+    assert_eq!(closed.put("a", "early").await.unwrap_err().outcome(), Outcome::NotDone);
+    users.get(&1).await.unwrap_err();
+    users.query().page().await.unwrap_err();
+    closed.get("a").await.unwrap_err();
+    assert!(totals.get("paid").await.unwrap().is_none());
+    open.put("a", "meanwhile").await.unwrap();
+    node.host().record_restore(Record::default()).await.unwrap();
+    assert_eq!(users.get(&1).await.unwrap(), None);
+    assert_eq!(closed.put("a", "late").await.unwrap().version, 1);
+    cluster.stop().await;
+}
