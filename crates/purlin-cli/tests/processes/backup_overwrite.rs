@@ -383,33 +383,35 @@ fn overwrite_keeps_both_keys_of_a_subject_until_each_is_erased() {
     };
     let readable = || {
         let events = new.expect_exit(0, "eventstore read");
-        let all = ["old-ada", "old-bob", "old-cy", "new-ada", "new-bob", "new-cy"];
-        Vec::from_iter(all.into_iter().filter(|it| events.contains(it))).join(" ")
+        let all = ["ada", "bob", "cy", "dee"].into_iter();
+        Vec::from_iter(all.filter(|it| events.contains(&format!("{it}-data")))).join(" ")
     };
-    old.wait_for_output("eventstore append a Opened 1", "");
-    old.expect_exit(0, "backup monday");
+    // A refused append leaves its key.
+    let add_keys = |stores: &Sandbox, refuses: &Sandbox, it: &str| {
+        stores.expect_exit(0, &format!(r#"eventstore append a Named "{it}-data" --subject {it}"#));
+        refuses.expect_exit(1, &format!("eventstore append a Named 1 --subject {it} --expect 99"));
+    };
     new.wait_for_output("kv ls", "");
+    old.wait_for_output("kv ls", "");
+    add_keys(old, new, "ada");
+    old.expect_exit(0, "backup monday");
     restore("monday");
-    for (cluster, side) in [(old, "old"), (new, "new")] {
-        for it in ["ada", "bob", "cy"] {
-            let append = format!(r#"eventstore append {side} Named "{side}-{it}" --subject {it}"#);
-            cluster.expect_exit(0, &append);
-        }
-    }
+    ["bob", "cy", "dee"].into_iter().for_each(|it| add_keys(new, old, it));
     old.expect_exit(0, "backup tuesday");
     new.expect_exit(0, &format!("backup {}", file("before")));
     restore("tuesday");
-    assert_eq!(readable(), "old-ada old-bob old-cy new-ada new-bob new-cy");
+    assert_eq!(readable(), "ada bob cy dee");
     new.expect_exit(0, &format!("backup {}", file("after")));
     new.expect_exit(0, &format!("restore {} --only events/default --as copy", file("after")));
-    assert!(new.expect_exit(0, "eventstore read --scope copy").contains("new-ada"));
+    assert!(new.expect_exit(0, "eventstore read --scope copy").contains("bob-data"));
 
-    new.expect_exit(0, "eventstore forget ada");
-    old.expect_exit(0, "eventstore forget bob");
+    // The old cluster erases only the key that it knows.
+    new.expect_exit(0, "eventstore forget bob");
+    old.expect_exit(0, "eventstore forget cy");
     old.expect_exit(0, "backup wednesday");
     for name in ["wednesday", "after", "before"] {
         restore(name);
-        assert_eq!(readable(), "old-cy new-bob new-cy", "{name}");
+        assert_eq!(readable(), "ada cy dee", "{name}");
     }
 }
 
