@@ -179,7 +179,7 @@ impl Upload<'_> {
             }
             tries += 1;
         }
-        // Such a page creates the store of some tables, which fail by themselves. All of `shards` must not stay closed.
+        // A page without a part only creates a store. The later pages of its tables fail too, and the other stores open.
         if parts.is_empty() {
             output.note(&format!(
                 "cannot prepare {names}: {}",

@@ -133,7 +133,7 @@ async fn store(scope: &Scope, rows: &[OutboxRow]) -> Result<(), EventError> {
     let stored = stored.into_iter().flatten().map(|it| (it.key, it.value)).collect();
     if let Some(subject) = command.keys.find_lost(&stored) {
         return Err(EventError::Invalid(format!(
-            "scope {} has lost the key that encrypts an event of subject {subject:?}: restore the scope from the backup of this row, and deliver the row again",
+            "scope {} has lost the key that encrypts an event of subject {subject:?}: restore the scope from a backup that has the key, and deliver the row again",
             scope.name()
         )));
     }

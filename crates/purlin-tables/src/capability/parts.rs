@@ -60,7 +60,7 @@ pub(super) fn may_have(selection: &Selection, group: &str) -> bool {
     }
 }
 
-/// Whether a restore of `pending` closes all of `group`. Single tables are closed by their names, also in open handles.
+/// Whether a restore of `pending` closes all of `group`. Single tables are closed by `Table::check_not_restoring`.
 pub(crate) fn is_closed(pending: &Selection, group: &str) -> bool {
     let pattern = pattern_of(group);
     let start = pattern.trim_end_matches('*');
