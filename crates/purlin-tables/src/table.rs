@@ -81,7 +81,7 @@ impl<R> Table<R> {
         self.is_lost.load(Ordering::Relaxed)
     }
 
-    /// Fails while a restore closes this table alone. Purlin's own tables serve others, and close with their group.
+    /// Fails while a restore has closed this table. Purlin's own tables close only with their whole group.
     pub(crate) fn check_not_restoring(&self) -> Result<(), TableError> {
         let refusal = self.group.restoring.refusal(|pending| {
             let (group, name) = self.name().rsplit_once('.').unwrap_or_else(|| ("", self.name()));

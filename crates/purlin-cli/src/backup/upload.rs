@@ -179,7 +179,7 @@ impl Upload<'_> {
             }
             tries += 1;
         }
-        // A page without a part only creates a store. The later pages of its tables fail too, and the other stores open.
+        // A page without a part only creates a sharded store. If the store is missing, the pages of its tables fail.
         if parts.is_empty() {
             output.note(&format!(
                 "cannot prepare {names}: {}",

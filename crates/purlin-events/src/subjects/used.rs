@@ -1,6 +1,6 @@
-//! Finds the keys that a scope has lost after they encrypted an event, and before it has stored that event.
+//! Checks, before a scope stores an encrypted event, that it still has the event's key.
 //!
-//! A failover or a restore can lose one. The event would then read as forgotten, although nobody has erased its key.
+//! A failover or a restore can lose a key. Without this check, the event would be stored and could never be decrypted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
